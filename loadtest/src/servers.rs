@@ -114,7 +114,7 @@ pub(crate) fn workspace(parent: Option<&Path>) -> Result<TempDir> {
 pub(crate) struct Servers {
     // Fields are dropped in this order: the processes end before their folder is removed.
     pub(crate) cluster: Cluster,
-    _folder: TempDir,
+    folder: TempDir,
     /// Number of the leader.
     pub(crate) leader: usize,
 }
@@ -136,7 +136,7 @@ impl Servers {
         // No network namespaces or other disks: the members run like any other processes.
         let config = ClusterConfig { nodes: members, ..ClusterConfig::default() };
         let cluster = Cluster::start(&program, folder.path(), config)?;
-        let mut servers = Self { cluster, _folder: folder, leader: 0 };
+        let mut servers = Self { cluster, folder, leader: 0 };
         if members > 1 {
             servers.leader = servers.cluster.leader()?;
         }
@@ -156,6 +156,16 @@ impl Servers {
     /// Client URL of a member.
     pub(crate) fn endpoint(&self, member: usize) -> Uri {
         self.cluster.members()[member].endpoint.clone()
+    }
+
+    /// Client URLs of all members.
+    pub(crate) fn endpoints(&self) -> Vec<Uri> {
+        (0..self.cluster.len()).map(|member| self.endpoint(member)).collect()
+    }
+
+    /// The folder with the certificates for clients, if the members have TLS.
+    pub(crate) fn certificates(&self) -> Option<&Path> {
+        (self.cluster.len() > 1).then(|| self.folder.path())
     }
 
     /// Opens connections to the members.

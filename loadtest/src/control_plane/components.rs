@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 use crate::client::{Dialer, runtime};
 use crate::measure::process;
 use crate::nodes::command;
-use crate::servers::{CA, CERTIFICATE, KEY, write_certificates};
+use crate::servers::{CA, CERTIFICATE, KEY, Servers, write_certificates};
 
 /// Timeout until kube-apiserver is ready and the controllers work.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -64,7 +64,7 @@ impl Drop for Component {
 
 impl ControlPlane {
     /// Starts the programs in the folder `binaries` on a store, and waits until pods can be created.
-    pub(super) fn start(binaries: &Path, store: &Uri, workspace: &Path) -> Result<Self> {
+    pub(super) fn start(binaries: &Path, store: &Servers, workspace: &Path) -> Result<Self> {
         let folder = tempfile::tempdir_in(workspace)?;
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let mut control_plane = Self {
@@ -84,10 +84,12 @@ impl ControlPlane {
     }
 
     /// kubeadm's flags, except that one certificate serves all purposes.
-    fn start_api_server(&mut self, store: &Uri, port: u16) -> Result<()> {
+    fn start_api_server(&mut self, store: &Servers, port: u16) -> Result<()> {
         let (ca, certificate, key) = (self.file(CA), self.file(CERTIFICATE), self.file(KEY));
-        let arguments = [
-            format!("--etcd-servers={}", store.to_string().trim_end_matches('/')),
+        let url = |endpoint: &Uri| endpoint.to_string().trim_end_matches('/').to_owned();
+        let urls: Vec<_> = store.endpoints().iter().map(url).collect();
+        let mut arguments = vec![
+            format!("--etcd-servers={}", urls.join(",")),
             "--bind-address=127.0.0.1".to_owned(),
             format!("--secure-port={port}"),
             // The endpoint of the service "kubernetes" must not be a loopback address. It is unused.
@@ -103,6 +105,11 @@ impl ControlPlane {
             "--enable-admission-plugins=NodeRestriction".to_owned(),
             "--allow-privileged=true".to_owned(),
         ];
+        if let Some(folder) = store.certificates() {
+            let files = [("cafile", CA), ("certfile", CERTIFICATE), ("keyfile", KEY)];
+            arguments
+                .extend(files.map(|(flag, file)| format!("--etcd-{flag}={}", folder.join(file).display())));
+        }
         self.spawn("kube-apiserver", &arguments)
     }
 

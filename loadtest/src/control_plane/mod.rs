@@ -8,11 +8,12 @@
 mod components;
 mod results;
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
@@ -50,9 +51,15 @@ const VERBS: [&str; 5] = ["GET", "LIST", "POST", "PUT", "PATCH"];
 /// Arguments of `loadtest cluster`.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArguments {
-    /// The stores, measured one after the other.
-    #[arg(long, value_enum, value_delimiter = ',', default_values = ["taffrail", "etcd", "kine"])]
-    stores: Vec<Store>,
+    /// The stores to compare with. Without a value, only Taffrail is measured.
+    #[arg(long, value_enum, value_delimiter = ',', num_args = 0..=1, default_values = ["etcd", "kine"])]
+    with: Vec<Store>,
+    /// Runs of each store. The stores take turns, so that other load disturbs them alike.
+    #[arg(long, default_value = "1")]
+    repeats: NonZeroUsize,
+    /// Members of each store. Several have TLS, and their CPU time, memory and bytes are summed.
+    #[arg(long, default_value = "1")]
+    members: NonZeroUsize,
     /// Number of simulated nodes; each runs up to 110 pods.
     #[arg(long, default_value_t = 300)]
     nodes: usize,
@@ -84,10 +91,9 @@ pub(crate) struct ClusterArguments {
     pub(crate) output: PathBuf,
 }
 
-/// A datastore for Kubernetes.
+/// Another datastore for Kubernetes.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Store {
-    Taffrail,
     Etcd,
     /// With SQLite.
     Kine,
@@ -96,28 +102,30 @@ enum Store {
 /// Measures all stores.
 pub(crate) fn cluster(arguments: &ClusterArguments) -> Result<ClusterResults> {
     let binaries = kubernetes(arguments.kubernetes.as_deref())?;
-    let program = |store: &Store| -> Result<Program> {
-        // kubeadm's setting for etcd; the watch cache of kube-apiserver depends on it.
-        let notify = ["--watch-progress-notify-interval=5s".to_owned()];
-        Ok(match store {
-            Store::Taffrail => taffrail(arguments.taffrail.as_deref(), 1)?.with_arguments(notify),
-            Store::Etcd => etcd(arguments.etcd.as_deref())?.with_arguments(notify),
-            Store::Kine => Program::kine(&binaries.join("kine"))?,
-        })
-    };
+    let members = arguments.members.get();
+    // kubeadm's setting for etcd; the watch cache of kube-apiserver depends on it.
+    let notify = || ["--watch-progress-notify-interval=5s".to_owned()];
     // All programs are looked up first: a missing one would be noticed only after half an hour.
-    let programs = arguments.stores.iter().map(program).collect::<Result<Vec<_>>>()?;
+    let mut programs = vec![taffrail(arguments.taffrail.as_deref(), members)?.with_arguments(notify())];
+    for store in &arguments.with {
+        programs.push(match store {
+            Store::Etcd => etcd(arguments.etcd.as_deref())?.with_arguments(notify()),
+            Store::Kine if members > 1 => bail!("kine on SQLite has only one member: use --with etcd"),
+            Store::Kine => Program::kine(&binaries.join("kine"))?,
+        });
+    }
     let workspace = workspace(arguments.data.as_deref())?;
     let mut results = ClusterResults {
         nodes: arguments.nodes,
         pods: arguments.pods,
-        stores: Vec::new(),
+        members,
+        runs: Vec::new(),
         errors: Vec::new(),
     };
-    for program in &programs {
+    for program in (0..arguments.repeats.get()).flat_map(|_| &programs) {
         match Run::measure(program, &binaries, workspace.path(), arguments) {
-            Ok((store, errors)) => {
-                results.stores.push(store);
+            Ok((run, errors)) => {
+                results.runs.push(run);
                 results.errors.extend(errors);
             }
             // The results of the other stores are still worth having.
@@ -144,6 +152,8 @@ struct Run {
 struct Reading {
     at: Instant,
     store: Probe,
+    /// Bytes that each member has written.
+    written: Vec<Option<u64>>,
     control_plane: Duration,
     fsyncs: Option<u64>,
     /// The metrics of kube-apiserver.
@@ -158,10 +168,10 @@ impl Run {
         workspace: &Path,
         arguments: &ClusterArguments,
     ) -> Result<(StoreResult, Vec<String>)> {
-        let ClusterArguments { nodes, pods, steady, .. } = *arguments;
+        let ClusterArguments { nodes, pods, steady, members, .. } = *arguments;
         eprintln!("{}: starting the control plane", program.name);
-        let server = Servers::start(program, 1, &[], workspace)?;
-        let control_plane = ControlPlane::start(binaries, &server.endpoint(0), workspace)?;
+        let server = Servers::start(program, members.get(), &[], workspace)?;
+        let control_plane = ControlPlane::start(binaries, &server, workspace)?;
         let result = StoreResult { name: program.name.clone(), ..StoreResult::default() };
         let mut run = Self { control_plane, server, begun: Instant::now(), result, errors: Vec::new() };
 
@@ -192,12 +202,14 @@ impl Run {
 
     fn read(&self) -> Result<Reading> {
         let dialer = self.server.dialer();
-        let fsyncs = runtime()?.block_on(fsyncs(&dialer, &[self.server.endpoint(0)]));
+        let fsyncs = runtime()?.block_on(fsyncs(&dialer, &self.server.endpoints()));
         let metrics = self.control_plane.request("GET", "/metrics", "")?;
         let control_plane = self.control_plane.cpu()?;
+        let written = self.server.pids().into_iter().map(|pid| Ok(process(pid)?.write_bytes));
         Ok(Reading {
             at: Instant::now(),
             store: Probe::take(&self.server.pids())?,
+            written: written.collect::<Result<_>>()?,
             control_plane,
             fsyncs,
             metrics,
@@ -242,7 +254,7 @@ impl Run {
         while Instant::now() < end {
             thread::sleep(POLL_INTERVAL.min(time));
             self.control_plane.check()?;
-            let store = process(self.server.pids()[0])?;
+            let store = Probe::take(&self.server.pids())?.server.context("the store does not run")?;
             self.result.points.push(Point {
                 seconds: self.begun.elapsed().as_secs_f64(),
                 cpu: store.cpu.as_secs_f64(),
@@ -278,14 +290,23 @@ impl Run {
                 ("WAL fsyncs/s", fsyncs.map(|fsyncs| fsyncs / seconds)),
             ],
         };
+        // Files may disappear while they are counted.
+        let members = 0..self.server.cluster.len();
+        let disk: Option<u64> =
+            members.map(|member| disk_usage(self.server.cluster.folder(member)).ok()).sum();
         figures.extend([
             ("resident MiB", Some(mebibytes(server.memory.rss))),
             ("anonymous MiB", Some(mebibytes(server.memory.anonymous))),
-            // Files may disappear while they are counted.
-            ("disk MiB", disk_usage(self.server.cluster.folder(0)).ok().map(mebibytes)),
+            ("disk MiB", disk.map(mebibytes)),
         ]);
         let mut figures: Vec<_> =
             figures.into_iter().map(|(name, figure)| (name.to_owned(), figure)).collect();
+        if after.written.len() > 1 {
+            for (member, (after, before)) in (1..).zip(after.written.iter().zip(&before.written)) {
+                let written = after.zip(*before).map(|(after, before)| mebibytes(after - before));
+                figures.push((format!("member {member} wrote MiB"), written));
+            }
+        }
         let histograms = VERBS.map(|verb| {
             (format!("API {verb}"), "apiserver_request_duration_seconds", format!("verb=\"{verb}\""))
         });

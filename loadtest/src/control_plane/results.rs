@@ -1,5 +1,6 @@
 //! The results of `loadtest cluster`. They print as a table in Markdown.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 
 use serde::{Deserialize, Serialize};
@@ -16,13 +17,15 @@ pub(crate) struct ClusterResults {
     pub(crate) nodes: usize,
     /// Number of pods.
     pub(crate) pods: usize,
-    /// The stores in the order of their runs.
-    pub(crate) stores: Vec<StoreResult>,
+    /// Number of members of each store.
+    pub(crate) members: usize,
+    /// All runs in their order.
+    pub(crate) runs: Vec<StoreResult>,
     /// Stores that failed, and pods that did not run.
     pub(crate) errors: Vec<String>,
 }
 
-/// The results of one store.
+/// The results of one run of a store.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StoreResult {
     pub(crate) name: String,
@@ -57,50 +60,61 @@ pub(crate) struct Point {
 }
 
 impl ClusterResults {
+    /// The first run of each store.
+    pub(crate) fn stores(&self) -> impl Iterator<Item = &StoreResult> {
+        let mut names = BTreeSet::new();
+        self.runs.iter().filter(move |run| names.insert(&run.name))
+    }
+
     /// The cells of the header: phase, figure, the stores, and the ratio of each to etcd.
     pub(crate) fn header(&self) -> Vec<String> {
-        let stores = self.stores.iter().map(|store| store.name.clone());
+        let stores = self.stores().map(|store| store.name.clone());
         let ratios = self.compared().map(|store| format!("{} / {BASELINE}", store.name));
         ["phase", "figure"].map(str::to_owned).into_iter().chain(stores).chain(ratios).collect()
     }
 
-    /// The cells below the header. Only the first row of a phase has its name.
+    /// The cells below the header, with the values of all runs and the ratios of their means. Only the
+    /// first row of a phase has its name.
     pub(crate) fn rows(&self) -> Vec<Vec<String>> {
         let mut rows = Vec::new();
         let mut phase = "";
-        let figures = self.stores.first().map_or(&[][..], |store| &store.figures);
+        let figures = self.runs.first().map_or(&[][..], |run| &run.figures);
         for (number, figure) in figures.iter().enumerate() {
-            let value = |store: &StoreResult| store.figures.get(number).and_then(|figure| figure.value);
+            let values = |store: &str| -> Vec<f64> {
+                let runs = self.runs.iter().filter(|run| run.name == store);
+                runs.filter_map(|run| run.figures.get(number)?.value).collect()
+            };
             // Some verbs are not used in each phase.
-            if self.stores.iter().all(|store| value(store).is_none()) {
+            if self.stores().all(|store| values(&store.name).is_empty()) {
                 continue;
             }
             let first = if figure.phase == phase { "" } else { &figure.phase };
             phase = &figure.phase;
-            let values = self.stores.iter().map(|store| value(store).map(rounded).unwrap_or_default());
-            let baseline = self.baseline().and_then(value);
-            let ratio = |store| Some(value(store)? / baseline.filter(|baseline| *baseline > 0.0)?);
-            let ratios = self.compared().map(|store| ratio(store).map(rounded).unwrap_or_default());
-            let names = [first, &figure.name].map(str::to_owned);
-            rows.push(names.into_iter().chain(values).chain(ratios).collect());
+            let mut row = vec![first.to_owned(), figure.name.clone()];
+            for store in self.stores() {
+                row.push(values(&store.name).into_iter().map(rounded).collect::<Vec<_>>().join(", "));
+            }
+            let mean = |values: Vec<f64>| values.iter().sum::<f64>() / values.len() as f64;
+            for store in self.compared() {
+                let ratio = mean(values(&store.name)) / mean(values(BASELINE));
+                row.push(if ratio.is_finite() { rounded(ratio) } else { String::new() });
+            }
+            rows.push(row);
         }
         rows
     }
 
-    fn baseline(&self) -> Option<&StoreResult> {
-        self.stores.iter().find(|store| store.name == BASELINE)
-    }
-
     /// The stores with a ratio to etcd.
     fn compared(&self) -> impl Iterator<Item = &StoreResult> {
-        self.stores.iter().filter(|store| self.baseline().is_some() && store.name != BASELINE)
+        let has_baseline = self.runs.iter().any(|run| run.name == BASELINE);
+        self.stores().filter(move |store| has_baseline && store.name != BASELINE)
     }
 }
 
 impl Display for ClusterResults {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         let header = self.header();
-        writeln!(out, "Nodes: {}, pods: {}\n", self.nodes, self.pods)?;
+        writeln!(out, "Nodes: {}, pods: {}, members: {}\n", self.nodes, self.pods, self.members)?;
         writeln!(out, "| {} |", header.join(" | "))?;
         writeln!(out, "|---|---|{}", "---:|".repeat(header.len() - 2))?;
         self.rows().iter().try_for_each(|row| writeln!(out, "| {} |", row.join(" | ")))?;
@@ -126,22 +140,23 @@ mod tests {
 
     #[test]
     fn prints_ratios_to_etcd() {
-        let stores = vec![
+        let runs = vec![
             store("taffrail", 30.0, Some(5.0)),
             store("etcd", 60.0, Some(10.0)),
             store("kine", 90.0, None),
+            store("taffrail", 18.0, None),
         ];
         let mut results =
-            ClusterResults { nodes: 1, pods: 10, stores, errors: vec!["kine: 9 pods".to_owned()] };
-        let expected = "Nodes: 1, pods: 10\n\n\
+            ClusterResults { nodes: 1, pods: 10, members: 1, runs, errors: vec!["kine: 9 pods".to_owned()] };
+        let expected = "Nodes: 1, pods: 10, members: 1\n\n\
             | phase | figure | taffrail | etcd | kine | taffrail / etcd | kine / etcd |\n\
             |---|---|---:|---:|---:|---:|---:|\n\
-            | start | seconds | 30.0 | 60.0 | 90.0 | 0.50 | 1.50 |\n\
+            | start | seconds | 30.0, 18.0 | 60.0 | 90.0 | 0.40 | 1.50 |\n\
             |  | WAL fsyncs | 5.00 | 10.0 |  | 0.50 |  |\n\
-            | deletion | seconds | 60.0 | 120 | 180 | 0.50 | 1.50 |\n\n\
+            | deletion | seconds | 60.0, 36.0 | 120 | 180 | 0.40 | 1.50 |\n\n\
             ERROR: kine: 9 pods\n";
         assert_eq!(results.to_string(), expected);
-        results.stores.remove(1);
+        results.runs.remove(1);
         assert_eq!(results.header(), ["phase", "figure", "taffrail", "kine"]);
     }
 }

@@ -306,7 +306,7 @@ fn scenario_charts(
 /// What a store of a Kubernetes cluster had used at one moment.
 type Cost = fn(&ClusterPoint) -> Option<f64>;
 
-/// The costs of these stores since their start.
+/// The costs of these stores since their start, in the first run of each.
 pub(super) fn over_time(results: &ClusterResults) -> Vec<Chart> {
     let costs: [(&str, Unit, Cost); 3] = [
         ("CPU seconds", Unit::Number, |point| Some(point.cpu)),
@@ -314,7 +314,7 @@ pub(super) fn over_time(results: &ClusterResults) -> Vec<Chart> {
         ("memory without mapped files", Unit::Mebibytes, |point| Some(point.anonymous)),
     ];
     let chart = |(title, unit, cost): (&str, Unit, Cost)| {
-        let lines = results.stores.iter().map(|store| {
+        let lines = results.stores().map(|store| {
             let points = store.points.iter().filter_map(|point| Some((point.seconds, cost(point)?)));
             Line { name: store.name.clone(), points: points.collect() }
         });

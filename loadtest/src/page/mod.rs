@@ -70,7 +70,11 @@ fn page(files: &[File]) -> Result<String> {
         match file {
             File::Comparison(results) => comparison_section(&mut body, results)?,
             File::Cluster(results) => {
-                writeln!(body, "<h2>Kubernetes: {} nodes, {} pods</h2>", results.nodes, results.pods)?;
+                let ClusterResults { nodes, pods, members, .. } = results;
+                writeln!(
+                    body,
+                    "<h2>Kubernetes: {nodes} nodes, {pods} pods; members of the store: {members}</h2>"
+                )?;
                 results.errors.iter().try_for_each(|error| writeln!(body, "<p>{}</p>", escaped(error)))?;
                 let text = "All pods start, run for a while and are deleted.";
                 chart_section(&mut body, "The store over time", text, &charts::over_time(results))?;
@@ -217,7 +221,7 @@ mod tests {
         let comparison = r#"{"baseline":"etcd","quick":true,"rows":[]}"#;
         assert!(matches!(parse(comparison), Ok(File::Comparison(results)) if results.baseline.is_some()));
         assert!(matches!(parse(r#"{"by_clients":[],"by_keys":[]}"#), Ok(File::Sweep(_))));
-        let cluster = r#"{"nodes":1,"pods":10,"stores":[],"errors":["kine: no response"]}"#;
+        let cluster = r#"{"nodes":1,"pods":10,"members":1,"runs":[],"errors":["kine: no response"]}"#;
         assert!(matches!(parse(cluster), Ok(File::Cluster(results)) if results.nodes == 1));
         assert!(parse("{}").is_err());
     }
