@@ -71,9 +71,15 @@ etcd: ## Build the etcd and etcdctl that tests and benchmarks compare with (need
 
 conformance: conformance-server conformance-cluster ## Compare with a live etcd and run Kubernetes' tests (needs Go)
 
+# Releases of etcd with which snapshots are exchanged, besides that of `make etcd`.
+OLDER_ETCD := v3.5.36 v3.6.17
+
 migrate-test: build etcd ## Import the data of other servers, compare them with etcd, and move a control plane there and back
 	$(CARGO) test --locked $(DQLITE) --test server imports
 	cd tests/parity && $(GO_TEST) . -run '^TestImport$$' -count=1
+	cd tests/parity && for release in $(OLDER_ETCD); do \
+		directory=$$(./build.sh $$release); PARITY_ETCD=$$directory $(GO_TEST) . -run '^TestSnapshot' -count=1; \
+	done
 	tests/kubernetes/build.sh kine
 	cd tests/kubernetes && CGO_ENABLED=0 GOFLAGS="-p=2 -trimpath" go test ./cluster -run '^TestMigration$$' -count=1 -timeout=30m -v
 

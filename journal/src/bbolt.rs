@@ -19,6 +19,11 @@ use std::os::unix::fs::FileExt as _;
 
 /// Bytes of a page in files that we write. bbolt takes the page size of the machine.
 const PAGE: usize = 4096;
+/// The most bytes of a leaf with several pairs. In leaves of one page, values of 1 KiB would leave a fifth of the file unused.
+/// bbolt splits a leaf when it changes it.
+const LEAF_BYTES: usize = 8 * PAGE;
+/// bbolt panics when it deletes from the only child of a branch (`rebalance` in `node.go`), although its check accepts the file.
+const MIN_CHILDREN: usize = 2;
 /// Bytes of the header of a page, and of the header of an element.
 const HEADER: usize = 16;
 const MAGIC: u32 = 0xED0C_DAED;
@@ -80,7 +85,7 @@ impl<W: Write> Writer<W> {
             meta.resize(PAGE, 0);
             output.write_all(&meta)?;
         }
-        let mut writer = Self { output, next: freelist, levels: vec![Page::default()], buckets: Vec::new() };
+        let mut writer = Self { output, next: freelist, levels: Vec::new(), buckets: Vec::new() };
         writer.write_page(FREELIST, &Page::default())?;
         Ok(writer)
     }
@@ -110,45 +115,38 @@ impl<W: Write> Writer<W> {
         Ok(Layout { root, pages: self.next })
     }
 
-    /// Adds an element to the page of a level. Writes the page first if the element does not fit.
+    /// Adds an element to the page of a level. Writes the page first if it is full.
     fn add(&mut self, level: usize, element: Element, key: &[u8], value: &[u8]) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Page::default());
         }
-        let page = &self.levels[level];
-        let size = page.size() + HEADER + key.len() + value.len();
-        if !page.elements.is_empty() && size > PAGE {
-            self.end_page(level)?;
-        }
-        let page = &mut self.levels[level];
-        page.elements.push((element, page.data.len() as u32, key.len() as u32));
-        page.data.extend_from_slice(key);
-        page.data.extend_from_slice(value);
-        Ok(())
-    }
-
-    /// Writes the page of a level, and refers to it in the level above.
-    fn end_page(&mut self, level: usize) -> io::Result<()> {
+        let (kind, min_elements, max_size) =
+            if level == 0 { (LEAF, 1, LEAF_BYTES) } else { (BRANCH, MIN_CHILDREN, PAGE) };
         let mut page = std::mem::take(&mut self.levels[level]);
-        let number = self.write_page(if level == 0 { LEAF } else { BRANCH }, &page)?;
-        self.add(level + 1, Element::Child(number), page.first_key(), &[])?;
-        // Keeps the memory for the next page.
-        page.elements.clear();
-        page.data.clear();
+        if page.elements.len() >= min_elements && page.size() + HEADER + key.len() + value.len() > max_size {
+            let number = self.write_page(kind, &page)?;
+            self.add(level + 1, Element::Child(number), page.first_key(), &[])?;
+            // Keeps the memory for the next page.
+            page.elements.clear();
+            page.data.clear();
+        }
+        page.push(element, key, value);
         self.levels[level] = page;
         Ok(())
     }
 
     /// Writes the unfinished pages, and returns the number of the last one, the root.
     fn end_tree(&mut self) -> io::Result<u64> {
-        let mut level = 0;
-        while level + 1 < self.levels.len() {
-            self.end_page(level)?;
-            level += 1;
+        let mut levels = std::mem::take(&mut self.levels).into_iter();
+        let mut child = levels.next().unwrap_or_default();
+        let mut number = self.write_page(LEAF, &child)?;
+        for mut branch in levels {
+            // Also if the branch is full, because a new one would have only this child.
+            branch.push(Element::Child(number), child.first_key(), &[]);
+            number = self.write_page(BRANCH, &branch)?;
+            child = branch;
         }
-        let root = std::mem::take(&mut self.levels[level]);
-        self.levels.truncate(1);
-        self.write_page(if level == 0 { LEAF } else { BRANCH }, &root)
+        Ok(number)
     }
 
     fn write_page(&mut self, kind: u16, page: &Page) -> io::Result<u64> {
@@ -198,6 +196,12 @@ enum Element {
 }
 
 impl Page {
+    fn push(&mut self, element: Element, key: &[u8], value: &[u8]) {
+        self.elements.push((element, self.data.len() as u32, key.len() as u32));
+        self.data.extend_from_slice(key);
+        self.data.extend_from_slice(value);
+    }
+
     fn size(&self) -> usize {
         HEADER + self.elements.len() * HEADER + self.data.len()
     }
@@ -438,16 +442,37 @@ mod tests {
         }
     }
 
+    /// The offsets of the pages with a header, after those of the meta data.
+    fn headers(file: &[u8]) -> impl Iterator<Item = usize> {
+        let next =
+            |at: &usize| Some(at + PAGE * (1 + u32_at(file, at + 12) as usize)).filter(|at| *at < file.len());
+        std::iter::successors(Some(2 * PAGE), next)
+    }
+
+    #[test]
+    fn every_branch_has_several_children() {
+        // A page has room for three of the shorter keys, so these trees have up to four levels.
+        for (key_size, pairs) in (2..40).flat_map(|pairs| [(PAGE / 4, pairs), (PAGE, pairs)]) {
+            let mut file = Vec::new();
+            let mut writer = Writer::new(&mut file, Layout::default()).unwrap();
+            (0..pairs).try_for_each(|key| writer.put(&vec![key; key_size], &[0; LEAF_BYTES])).unwrap();
+            writer.end_bucket("a").unwrap();
+            let branches = headers(&file).filter(|at| u16_at(&file, at + 8) == BRANCH);
+            let fewest = branches.map(|at| u16_at(&file, at + 10)).min();
+            assert!(fewest >= Some(2), "{pairs} keys of {key_size} bytes");
+        }
+    }
+
     #[test]
     fn damaged_headers_are_errors() {
-        let file = written(1000);
+        let file = written(4000);
         let is_found = |at: usize| {
             let mut damaged = file.clone();
             damaged[at] ^= 0xff;
             read(&damaged).is_err()
         };
         // The headers of all pages and of their first elements. Some bytes are not in use.
-        let found = (2 * PAGE..file.len()).filter(|at| at % PAGE < 32 && is_found(*at)).count();
-        assert!(found > file.len() / PAGE * 16, "{found}");
+        let found = headers(&file).flat_map(|at| at..at + 32).filter(|at| is_found(*at)).count();
+        assert!(found > headers(&file).count() * 16, "{found}");
     }
 }

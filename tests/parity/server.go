@@ -297,8 +297,12 @@ func freePorts(count int) ([]string, error) {
 // etcdDirectory contains etcd and etcdctl. TestMain sets it.
 var etcdDirectory string
 
-// buildEtcd runs build.sh, which does nothing if the binaries exist.
+// buildEtcd runs build.sh, which does nothing if the binaries exist. The variable PARITY_ETCD names the directory of
+// another release instead.
 func buildEtcd() error {
+	if etcdDirectory = os.Getenv("PARITY_ETCD"); etcdDirectory != "" {
+		return nil
+	}
 	command := exec.Command("./build.sh")
 	command.Stderr = os.Stderr
 	output, err := command.Output()

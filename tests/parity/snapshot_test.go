@@ -37,6 +37,40 @@ func TestSnapshot(t *testing.T) {
 	}
 }
 
+// TestSnapshotCompaction lets etcd delete from the last page of a restored snapshot. bbolt panics if that page is the only
+// child of its branch.
+func TestSnapshotCompaction(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	members, err := startMembers(ctx, targetImplementation(), t.TempDir(), Options{})
+	defer members.Kill()
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := connect(t, members[0])
+	var revision int64
+	put := func(key, value string) {
+		response, err := client.Put(ctx, key, value)
+		if err != nil {
+			t.Fatal(err)
+		}
+		revision = response.Header.Revision
+	}
+	// Each of these values fills a leaf, and their revisions fill a branch.
+	for i := range 123 {
+		put(fmt.Sprint(i), strings.Repeat("v", 32<<10))
+	}
+	put("last", "old")
+	put("last", "new")
+	snapshot := filepath.Join(t.TempDir(), "snapshot.db")
+	runTool(ctx, t, "etcdctl", "--endpoints", members[0].URL(), "snapshot", "save", snapshot)
+	restored := connect(t, createdServer(ctx, t, etcdImplementation(), "restore", snapshot))
+	if _, err := restored.Compact(ctx, revision, clientv3.WithCompactPhysical()); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // saveSnapshot fills a new cluster and saves its snapshot with etcdctl.
 func saveSnapshot(ctx context.Context, t *testing.T, source Implementation, file string) {
 	members, err := startMembers(ctx, source, t.TempDir(), Options{})
@@ -57,7 +91,7 @@ func saveSnapshot(ctx context.Context, t *testing.T, source Implementation, file
 	}
 	check(client.Put(ctx, "leased", "1", clientv3.WithLease(1)))
 	check(client.Put(ctx, "leased as well", "1", clientv3.WithLease(2)))
-	// Enough rows for three levels of pages, with values that need several pages.
+	// Enough rows for several levels of pages, with values that need several pages.
 	for i := range 500 {
 		check(client.Put(ctx, fmt.Sprintf("key/%03d", i%200), strings.Repeat("v", i*i%9000)))
 	}
