@@ -1,4 +1,4 @@
-//! The subcommands, which work on the data directory of a server.
+//! The subcommands that work on the data directory of a server. Those for a running cluster are in `member_commands.rs`.
 //!
 //! They run without a server and without its log. Results go to the standard output, where scripts read them;
 //! an error goes to the standard error and sets the exit code (`lib.rs`). `verify`, `restore` and `import` are in
@@ -25,7 +25,7 @@ use crate::cluster::create_first_member;
 use crate::config::{self, Command, DataDirectory, GetFlags, ImportFlags, RestoreFlags, TargetFlags};
 use crate::endpoint::Endpoint;
 use crate::raft_requests::parse_raft_request;
-use crate::tcp_proxy;
+use crate::{member_commands, tcp_proxy};
 
 /// How much the newest revision grows if data are lost. etcd's guide to disaster recovery has the same number.
 const SALVAGE_BUMP: u64 = 1_000_000_000;
@@ -46,6 +46,9 @@ pub(crate) fn run(command: Command) -> Result<()> {
             false => error,
         }),
         Command::Gateway(flags) => tcp_proxy::run(&flags),
+        Command::Status(server) => member_commands::status(&server),
+        Command::Join { name, peer_url, server } => member_commands::join(&server, &name, &peer_url),
+        Command::Leave { member, server } => member_commands::leave(&server, &member),
         Command::Rejoin { data_dir } => rejoin(&data_dir),
         Command::Recover { data_dir } => recover(&data_dir),
     }
@@ -182,7 +185,7 @@ fn import(flags: &ImportFlags) -> Result<()> {
     let without_auth = flags.without_auth;
     let parse_request = move |entry| parse_raft_request(entry, without_auth);
     let how = Options { salvage: flags.salvage, without_auth, parse_request: &parse_request };
-    let path = match &flags.endpoint.from_endpoint {
+    let path = match &flags.from_endpoint {
         None => {
             let found = journal::import::find(&flags.sources, &how)?;
             println!("found the data of {} in {}", found.product, found.source.path().display());
@@ -193,7 +196,7 @@ fn import(flags: &ImportFlags) -> Result<()> {
             found.source.path().to_owned()
         }
         Some(url) => {
-            let endpoint = Endpoint::connect(url, &flags.endpoint, &how)?;
+            let endpoint = Endpoint::connect(url, &flags.client, &how)?;
             import_source(&endpoint, flags)?;
             match endpoint.missed_revisions() {
                 Ok(0) => {

@@ -5,44 +5,26 @@
 
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufWriter, IsTerminal as _, Write as _};
+use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::Result;
 use bytes::Bytes;
-use http::header::HeaderValue;
-use http::{Request, Response, Uri};
-use hyper::body::Incoming;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use journal::import::Options;
 use journal::{EventSink, OpenError, Source, SourceState, new_lease};
 use model::{Event, LeaseId, Position, Revision, Version};
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::mvccpb::KeyValue;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
-use tokio::runtime::Runtime;
-use tokio_rustls::TlsConnector;
-use tonic::body::Body;
 use tonic::{Code, Status};
-use tower::util::{BoxCloneService, service_fn};
 
-use crate::client_tls::{Trust, client_tls};
-use crate::config::EndpointFlags;
+use crate::client::{Channel, Client};
+use crate::config::ClientFlags;
 
-/// Limit for a connection, with its handshakes.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Silence after which the connection is checked. etcd disconnects clients that ping more often than every 5 seconds.
-const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The most keys in a response, as in requests of kube-apiserver.
 const MAX_PAGE_KEYS: usize = 10_000;
 /// The number of keys in a part of a range.
@@ -54,58 +36,29 @@ const RANGES: [(&str, &str); 3] = [("/", "0"), ("\x01", "/"), ("0", "\x7f")];
 /// The key of kube-apiserver for compactions. kine and k8s-dqlite have keys of their own that begin with it.
 const COMPACT_KEY: &[u8] = b"compact_rev_key";
 
-/// An HTTP/2 connection as tonic's clients use it.
-type Channel = BoxCloneService<Request<Body>, Response<Incoming>, hyper::Error>;
-
 /// A running server.
 pub(crate) struct Endpoint<'a> {
     /// The URL, for messages.
     url: PathBuf,
     options: &'a Options<'a>,
-    /// Drives the connection.
-    runtime: Runtime,
-    channel: Channel,
-    origin: Uri,
+    client: Client,
     /// The newest revision that was read.
     read: Cell<i64>,
 }
 
 impl<'a> Endpoint<'a> {
     /// Connects to the server, and authenticates the user.
-    pub(crate) fn connect(url: &str, flags: &EndpointFlags, options: &'a Options<'a>) -> Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let connected = async { tokio::time::timeout(CONNECT_TIMEOUT, connect(url, flags)).await };
-        let connected = runtime.block_on(connected).context("connecting timed out").flatten();
-        let (sender, origin) = connected.with_context(|| format!("cannot connect to {url}"))?;
-        let url = PathBuf::from(url);
-        let mut endpoint =
-            Self { url, options, runtime, channel: channel(&sender, None), origin, read: Cell::new(0) };
-        if let Some(user) = &flags.user {
-            let token = endpoint.authenticate(user, flags.password.as_deref())?;
-            endpoint.channel = channel(&sender, Some(token));
-        }
+    pub(crate) fn connect(url: &str, flags: &ClientFlags, options: &'a Options<'a>) -> Result<Self> {
+        let client = Client::connect(url, flags)?;
+        let endpoint = Self { url: url.into(), options, client, read: Cell::new(0) };
         endpoint.revision().map_err(|status| endpoint.error(&status))?;
         Ok(endpoint)
-    }
-
-    /// Returns the token of a user, given as `NAME` or `NAME:PASSWORD`.
-    fn authenticate(&self, user: &str, password: Option<&str>) -> Result<HeaderValue> {
-        let (name, password) = match (user.split_once(':'), password) {
-            (_, Some(password)) => (user, password.to_owned()),
-            (Some((name, password)), None) => (name, password.to_owned()),
-            (None, None) => (user, read_password().context("cannot read the password")?),
-        };
-        let mut client = AuthClient::with_origin(self.channel.clone(), self.origin.clone());
-        let request = pb::AuthenticateRequest { name: name.to_owned(), password };
-        let response = self.runtime.block_on(client.authenticate(request));
-        let response = response.map_err(|status| self.error(&status))?;
-        Ok(HeaderValue::from_str(&response.into_inner().token)?)
     }
 
     /// The newest revision of the server.
     fn revision(&self) -> Result<i64, Status> {
         let request = pb::RangeRequest { key: Bytes::from_static(COMPACT_KEY), ..Default::default() };
-        let response = self.runtime.block_on(self.kv().range(request))?;
+        let response = self.client.block_on(self.kv().range(request))?;
         Ok(response.into_inner().header.unwrap_or_default().revision)
     }
 
@@ -116,7 +69,7 @@ impl<'a> Endpoint<'a> {
     }
 
     fn kv(&self) -> KvClient<Channel> {
-        KvClient::with_origin(self.channel.clone(), self.origin.clone()).max_decoding_message_size(usize::MAX)
+        self.client.service(KvClient::with_origin).max_decoding_message_size(usize::MAX)
     }
 
     fn error(&self, status: &Status) -> OpenError {
@@ -124,7 +77,7 @@ impl<'a> Endpoint<'a> {
     }
 
     async fn save_snapshot(&self, to: &Path) -> Result<(), Status> {
-        let mut client = MaintenanceClient::with_origin(self.channel.clone(), self.origin.clone());
+        let mut client = self.client.service(MaintenanceClient::with_origin);
         let mut parts = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
         let mut file = None;
         while let Some(part) = parts.message().await? {
@@ -224,7 +177,7 @@ impl<'a> Endpoint<'a> {
 
     /// Reads the leases of the server and those of its keys.
     async fn read_leases(&self, of_keys: impl Iterator<Item = i64>) -> Result<Vec<model::Lease>, Status> {
-        let mut client = LeaseClient::with_origin(self.channel.clone(), self.origin.clone());
+        let mut client = self.client.service(LeaseClient::with_origin);
         let mut ids: std::collections::BTreeSet<_> = of_keys.filter(|id| *id > 0).collect();
         match client.lease_leases(pb::LeaseLeasesRequest {}).await {
             Ok(listed) => ids.extend(listed.into_inner().leases.iter().map(|lease| lease.id)),
@@ -254,7 +207,7 @@ impl Source for Endpoint<'_> {
 
     fn read(&self, scratch: &Path, sink: EventSink<'_>) -> Result<SourceState, OpenError> {
         let snapshot = scratch.join("snapshot.db");
-        match self.runtime.block_on(self.save_snapshot(&snapshot)) {
+        match self.client.block_on(self.save_snapshot(&snapshot)) {
             Ok(()) => {
                 let found = journal::import::find(&[snapshot], self.options)?;
                 let state = found.source.read(scratch, sink)?;
@@ -262,7 +215,7 @@ impl Source for Endpoint<'_> {
                 Ok(state)
             }
             Err(status) if is_unsupported(&status) => {
-                let read = self.runtime.block_on(self.read_keys(scratch, sink));
+                let read = self.client.block_on(self.read_keys(scratch, sink));
                 read.map_err(|status| self.error(&status))
             }
             Err(status) => Err(self.error(&status)),
@@ -312,85 +265,6 @@ fn version(pair: &KeyValue, position: Position) -> Version {
         version: if pair.version > 0 { pair.version } else { 1 + i64::from(create_revision < mod_revision) },
         lease: LeaseId(pair.lease.max(0)),
     }
-}
-
-fn read_password() -> io::Result<String> {
-    if io::stdin().is_terminal() {
-        eprint!("Password: ");
-        return console::Term::stderr().read_secure_line();
-    }
-    let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
-}
-
-/// Sends requests on a connection, with the token of a user.
-fn channel(sender: &http2::SendRequest<Body>, token: Option<HeaderValue>) -> Channel {
-    let sender = sender.clone();
-    BoxCloneService::new(service_fn(move |mut request: Request<Body>| {
-        request
-            .headers_mut()
-            .extend(token.clone().map(|token| (http::HeaderName::from_static("token"), token)));
-        sender.clone().send_request(request)
-    }))
-}
-
-/// Connects to a URL. Without a scheme, as in etcdctl, the other flags tell whether it has TLS.
-async fn connect(url: &str, flags: &EndpointFlags) -> Result<(http2::SendRequest<Body>, Uri)> {
-    let scheme = if flags.cacert.is_some() || flags.cert.is_some() { "https" } else { "http" };
-    let (scheme, address) = url.split_once("://").unwrap_or((scheme, url));
-    let address = address.strip_suffix('/').unwrap_or(address);
-    let host = match scheme {
-        "http" | "https" => address.rsplit_once(':').context("expected a port")?.0.trim_matches(['[', ']']),
-        "unix" | "unixs" => "localhost",
-        _ => bail!("unknown scheme {scheme}://: use http, https, unix or unixs"),
-    };
-    let tls = match scheme {
-        "https" | "unixs" => {
-            let own = flags.cert.as_deref().zip(flags.key.as_deref());
-            let tls = client_tls(Trust::Authorities(flags.cacert.as_deref()), own)?;
-            Some((tls, ServerName::try_from(host.to_owned())?))
-        }
-        _ => {
-            // The user would otherwise believe that the connection is secure.
-            ensure!(flags.cacert.is_none() && flags.cert.is_none(), "certificates need an https:// URL");
-            None
-        }
-    };
-    let connected = match scheme {
-        "unix" | "unixs" => secure(UnixStream::connect(address).await?, tls).await?,
-        _ => secure(TcpStream::connect(address).await?, tls).await?,
-    };
-    let authority = if scheme.starts_with("unix") { host } else { address };
-    Ok((connected, Uri::builder().scheme("http").authority(authority).path_and_query("/").build()?))
-}
-
-async fn secure<S>(
-    stream: S,
-    tls: Option<(TlsConnector, ServerName<'static>)>,
-) -> Result<http2::SendRequest<Body>>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    match tls {
-        Some((connector, name)) => start_http2(connector.connect(name, stream).await?).await,
-        None => start_http2(stream).await,
-    }
-}
-
-async fn start_http2<S>(stream: S) -> Result<http2::SendRequest<Body>>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let handshake = http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .adaptive_window(true)
-        .keep_alive_interval(PING_INTERVAL)
-        .handshake(TokioIo::new(stream));
-    let (sender, connection) = handshake.await?;
-    // Requests return the errors of the connection.
-    tokio::spawn(connection);
-    Ok(sender)
 }
 
 #[cfg(test)]

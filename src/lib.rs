@@ -14,6 +14,7 @@
 //! `observability/` contains the log and the metrics.
 
 mod api;
+mod client;
 mod client_tls;
 #[cfg(feature = "dqlite")]
 mod cluster;
@@ -23,6 +24,7 @@ mod endpoint;
 mod etcd_messages;
 #[cfg(feature = "dqlite")]
 mod k8s_dqlite;
+mod member_commands;
 mod observability;
 mod process;
 mod raft_requests;

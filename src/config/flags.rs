@@ -524,6 +524,31 @@ pub(crate) enum Command {
     /// matter of client and member.
     #[command(arg(Arg::new("start").required(true).value_parser(["start"]).hide_possible_values(true)))]
     Gateway(GatewayFlags),
+    /// Print the members of a running cluster, its leader, revision, size and alarms
+    ///
+    /// The command fails after its output if there is no leader or an alarm is active.
+    Status(EndpointFlags),
+    /// Add a member to a running server or cluster, and print the configuration to start it with
+    Join {
+        /// Name of the new member
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// URL at which the other members reach it, such as https://10.0.0.4:2380
+        #[arg(value_name = "PEER_URL")]
+        peer_url: String,
+        #[command(flatten)]
+        server: EndpointFlags,
+    },
+    /// Remove a member from a running cluster
+    ///
+    /// The member exits, and needs an empty data directory to join again.
+    Leave {
+        /// Name, ID or peer URL of the member, as `taffrail status` prints them
+        #[arg(value_name = "MEMBER")]
+        member: String,
+        #[command(flatten)]
+        server: EndpointFlags,
+    },
     /// Let a damaged member fetch all data from the others
     ///
     /// Stop the member first. At its next start, it replaces itself by a new member with the same address, which copies
@@ -607,10 +632,14 @@ pub(crate) struct GatewayFlags {
 pub(crate) struct ImportFlags {
     /// Path to a data directory of etcd, k3s, kine, MicroK8s or Canonical Kubernetes, or to a snapshot of etcd. Of a
     /// cluster with several members, give all directories: the one with the newest log is taken
-    #[arg(value_name = "SOURCE", required_unless_present = "from_endpoint")]
+    #[arg(value_name = "SOURCE", required_unless_present = "from_endpoint", conflicts_with = "ClientFlags")]
     pub(crate) sources: Vec<PathBuf>,
+    /// URL of a running server instead of its files: etcd, or kine with PostgreSQL or MySQL, such as https://10.0.0.1:2379 or
+    /// unix://PATH. Servers without snapshots, such as kine, send no history
+    #[arg(long, value_name = "URL", conflicts_with = "sources")]
+    pub(crate) from_endpoint: Option<String>,
     #[command(flatten)]
-    pub(crate) endpoint: EndpointFlags,
+    pub(crate) client: ClientFlags,
     /// Check everything that an import would do, but create no data directory
     // The log is created in the directory for temporary files instead.
     #[arg(long)]
@@ -629,24 +658,30 @@ pub(crate) struct ImportFlags {
     pub(crate) target: TargetFlags,
 }
 
-/// A running server, with the names of etcdctl's flags.
+/// The running member that `taffrail status`, `join` and `leave` send their requests to.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct EndpointFlags {
-    /// URL of a running server instead of its files: etcd, or kine with PostgreSQL or MySQL, such as https://10.0.0.1:2379 or
-    /// unix://PATH. Servers without snapshots, such as kine, send no history
-    #[arg(long, value_name = "URL", conflicts_with = "sources")]
-    pub(crate) from_endpoint: Option<String>,
+    /// Client URL of a running member, such as https://10.0.0.1:2379 or unix://PATH
+    #[arg(long, alias = "endpoints", value_name = "URL", default_value = "127.0.0.1:2379")]
+    pub(crate) endpoint: String,
+    #[command(flatten)]
+    pub(crate) client: ClientFlags,
+}
+
+/// The credentials for a running server, with the names of etcdctl's flags.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct ClientFlags {
     /// Path to the CA certificates of the running server (PEM) [default: those of the system]
-    #[arg(long, value_name = "FILE", requires = "from_endpoint")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) cacert: Option<PathBuf>,
     /// Path to a client certificate for it (PEM)
-    #[arg(long, value_name = "FILE", requires = "from_endpoint", requires = "key")]
+    #[arg(long, value_name = "FILE", requires = "key")]
     pub(crate) cert: Option<PathBuf>,
     /// Path to the private key of the client certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub(crate) key: Option<PathBuf>,
-    /// User of an etcd with authentication, with the role root. Without a password, the command asks for it
-    #[arg(long, value_name = "NAME[:PASSWORD]", requires = "from_endpoint")]
+    /// User of a server with authentication, with the role root. Without a password, the command asks for it
+    #[arg(long, value_name = "NAME[:PASSWORD]")]
     pub(crate) user: Option<String>,
     /// Password of the user, which may then have a colon in its name
     #[arg(long, value_name = "PASSWORD", requires = "user")]

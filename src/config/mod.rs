@@ -45,7 +45,7 @@ pub(crate) use discovery::UndiscoveredMember;
 #[cfg(feature = "dqlite")]
 pub(crate) use flags::DiscoveryFlags;
 pub(crate) use flags::{
-    Command, EndpointFlags, GatewayFlags, GetFlags, ImportFlags, RestoreFlags, TargetFlags,
+    ClientFlags, Command, EndpointFlags, GatewayFlags, GetFlags, ImportFlags, RestoreFlags, TargetFlags,
 };
 #[cfg(feature = "dqlite")]
 pub(crate) use new_identity::new_cluster_id;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use proto::etcdserverpb::kv_server::{Kv, KvServer};
 use tokio::net::TcpListener;
@@ -141,14 +142,7 @@ impl Kv for Kine {
 fn reads_all_keys_of_each_release_of_kine() {
     for (has_keys_only, has_ranges) in [(false, false), (true, false), (true, true)] {
         let kine = Kine::new(has_keys_only, has_ranges);
-        let flags = EndpointFlags {
-            from_endpoint: None,
-            cacert: None,
-            cert: None,
-            key: None,
-            user: None,
-            password: None,
-        };
+        let flags = ClientFlags::default();
         let options = Options { salvage: false, without_auth: false, parse_request: &|_| None };
         let endpoint = Endpoint::connect(&kine.start(), &flags, &options).unwrap();
         let mut read = Vec::new();

@@ -12,6 +12,7 @@ mod failure_domains;
 mod growth;
 mod identity;
 mod leases;
+mod member_commands;
 mod membership;
 mod partitions;
 mod paused;
