@@ -37,6 +37,7 @@ mod local_member;
 mod peers;
 mod pipeline;
 mod read;
+mod recent;
 mod replies;
 mod report;
 mod runtime;

@@ -3,11 +3,12 @@
 //! The state changes before its revision is published, and the revision before any reply is sent. So a client
 //! that has the reply to a write finds that write in every later read on this member.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release,
 };
+use std::time::Instant;
 
 use bytes::Bytes;
 use journal::Reader;
@@ -15,6 +16,7 @@ use model::{KeyValue, Position, Revision, State, Value, ValueSource};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use crate::recent::Recent;
 use crate::replies::RequestError;
 
 /// The newest durable state and a reader of the log behind it.
@@ -245,23 +247,15 @@ const OVERHEAD: usize = 128;
 struct ReplacedValues {
     values: HashMap<Position, Bytes>,
     /// The rows in the order in which they were replaced.
-    order: VecDeque<Position>,
-    bytes: usize,
+    order: Recent<Position, REPLACED_BYTES>,
 }
 
 impl ReplacedValues {
     /// Adds a value and drops the oldest ones beyond the limit.
     fn insert(&mut self, position: Position, value: Bytes) {
-        let size = |value: &Bytes| value.len() + OVERHEAD;
-        self.bytes += size(&value);
-        match self.values.insert(position, value) {
-            Some(duplicate) => self.bytes -= size(&duplicate),
-            None => self.order.push_back(position),
-        }
-        while self.bytes > REPLACED_BYTES
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.bytes -= self.values.remove(&oldest).as_ref().map_or(0, size);
+        let bytes = value.len() + OVERHEAD;
+        if self.values.insert(position, value).is_none() {
+            self.order.push(position, bytes, Instant::now(), |oldest| drop(self.values.remove(&oldest)));
         }
     }
 
@@ -311,10 +305,10 @@ mod tests {
         }
         let kept = [5, 2, 9, 1, 3].map(|position| replaced.get(Position(position)).is_some());
         assert_eq!(kept, [false, true, true, true, true]);
-        assert_eq!(replaced.bytes, REPLACED_BYTES);
-        assert_eq!(replaced.order.len(), replaced.values.len());
+        assert_eq!(replaced.order.bytes(), REPLACED_BYTES);
+        assert_eq!(replaced.order.after(|_| false).len(), replaced.values.len());
         replaced.clear();
-        assert_eq!((replaced.get(Position(3)), replaced.bytes), (None, 0));
+        assert_eq!((replaced.get(Position(3)), replaced.order.bytes()), (None, 0));
     }
 
     #[test]

@@ -12,9 +12,9 @@
 //! | older events | `Reconciled`, events from the log, `Continued`, batches |
 //! | compacted events | `TooFarBehind`; it loads a snapshot and connects again |
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
 
 use actix::{Actor, Context};
 use journal::EventPage;
@@ -24,6 +24,7 @@ use serde::Serialize;
 use crate::lease_clock::LeaseClock;
 use crate::peers::messages::{LeaderState, PeerError, Progress, ReplicationMessage, Term};
 use crate::peers::streams::{ReplicationSender, SendError};
+use crate::recent::Recent;
 use crate::runtime::mailbox::{Mailbox, Meter, handlers};
 use crate::shared_state::SharedState;
 use crate::write::applier::{Applier, GetLeaderState, ReplicatedBatch, ReplicationEvent};
@@ -179,15 +180,14 @@ struct RecentBatches {
     /// The progress of a follower that has all batches.
     newest: Progress,
     /// Each batch with the progress of a follower that has applied it.
-    batches: VecDeque<(Progress, ReplicationMessage)>,
-    bytes: usize,
+    batches: Recent<(Progress, ReplicationMessage), RECENT_BYTES>,
 }
 
 impl RecentBatches {
     /// The start of a term at this revision.
     fn new(term: Term, revision: Revision) -> Self {
         let newest = Progress { term, revision, ..Progress::default() };
-        Self { newest, batches: VecDeque::new(), bytes: 0 }
+        Self { newest, batches: Recent::default() }
     }
 
     /// Adds the next batch and drops the oldest ones beyond the limit. Returns the message for the followers.
@@ -197,13 +197,7 @@ impl RecentBatches {
         let message = ReplicationMessage::Batch { sequence, effects, lease_clock_ms, op_counts };
         self.newest.sequence = sequence;
         self.newest.revision = revision;
-        self.bytes += message.size();
-        self.batches.push_back((self.newest, message.clone()));
-        while self.bytes > RECENT_BYTES
-            && let Some((_, oldest)) = self.batches.pop_front()
-        {
-            self.bytes -= oldest.size();
-        }
+        self.batches.push((self.newest, message.clone()), message.size(), Instant::now(), drop);
         message
     }
 
@@ -214,9 +208,9 @@ impl RecentBatches {
             return None;
         }
         let missed = self.newest.sequence.checked_sub(progress.sequence)?;
-        let skipped = self.batches.len().checked_sub(usize::try_from(missed).ok()?)?;
+        let newer = self.batches.after(move |(applied, _)| applied.sequence <= progress.sequence);
         let first = (progress, ReplicationMessage::Continued);
-        Some(std::iter::once(first).chain(self.batches.range(skipped..).cloned()))
+        (newer.len() as u64 == missed).then(|| std::iter::once(first).chain(newer.cloned()))
     }
 }
 
@@ -428,13 +422,13 @@ mod tests {
     #[test]
     fn drops_the_oldest_batches_beyond_the_limit() {
         let mut recent = filled(40, RECENT_BYTES / 10);
-        assert!(recent.bytes <= RECENT_BYTES);
-        let kept = recent.batches.len() as u64;
+        assert!(recent.batches.bytes() <= RECENT_BYTES);
+        let kept = recent.batches.after(|_| false).len() as u64;
         assert!((8..=10).contains(&kept), "{kept} of 40");
         assert_eq!(missed(&recent, at(TERM, 40 - kept)).map(|all| all.len() as u64), Some(kept));
         assert_eq!(missed(&recent, at(TERM, 39 - kept)), None);
         recent.push(batch(41, 2 * RECENT_BYTES), 0);
-        assert_eq!(recent.bytes, 0, "a batch larger than the limit is not kept");
+        assert_eq!(recent.batches.bytes(), 0, "a batch larger than the limit is not kept");
         assert_eq!(missed(&recent, at(TERM, 40)), None);
         assert_eq!(missed(&recent, at(TERM, 41)), Some(vec![]));
     }

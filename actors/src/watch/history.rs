@@ -1,7 +1,8 @@
 //! The history for watchers that are not synced: recent batches in memory, and pages from the log.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use journal::{EventPage, ReadError};
@@ -9,6 +10,7 @@ use model::{Event, KeyRange, KeyValue, Position, Revision, Value};
 
 use super::messages::WatchEvent;
 use super::registry::Variant;
+use crate::recent::Recent;
 use crate::shared_state::SharedState;
 use crate::write::messages::{Change, CommittedBatch};
 
@@ -16,8 +18,8 @@ use crate::write::messages::{Change, CommittedBatch};
 /// is larger. With previous pairs it stays well below the 4 MiB that gRPC clients accept by default.
 pub(super) const PAGE_BYTES: usize = 512 << 10;
 
-/// Bytes of recent batches in memory: half a second of 30,000 puts per second with 1 KiB each, or what a
-/// kube-apiserver writes in minutes. The state holds most of the same values anyway.
+/// The most bytes of recent batches in memory: half a second of 30,000 puts per second with 1 KiB each.
+/// The state holds most of the same values anyway.
 pub(super) const RING_BYTES: usize = 16 << 20;
 
 /// Events that several watchers share, and their bytes in memory.
@@ -119,8 +121,7 @@ impl<'page> Selections<'page> {
 /// finds its events here, and a read of the log is needed only after a long pause.
 #[derive(Debug)]
 pub(super) struct Ring {
-    batches: VecDeque<(Arc<CommittedBatch>, usize)>,
-    bytes: usize,
+    batches: Recent<Arc<CommittedBatch>, RING_BYTES>,
     /// The ring has all events from this revision on.
     first: Revision,
     /// The ring has all events with their previous pairs from this revision on.
@@ -131,7 +132,7 @@ impl Ring {
     /// An empty ring for the batches after `revision`.
     pub(super) fn after(revision: Revision) -> Self {
         let first = revision.next();
-        Self { batches: VecDeque::new(), bytes: 0, first, first_with_previous: first }
+        Self { batches: Recent::default(), first, first_with_previous: first }
     }
 
     /// The oldest revision from which a watcher can catch up here, with or without previous pairs.
@@ -140,7 +141,7 @@ impl Ring {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.batches.bytes()
     }
 
     /// Adds the next batch and drops the oldest ones beyond the limit.
@@ -149,21 +150,13 @@ impl Ring {
             self.first_with_previous = batch.revision.next();
         }
         let bytes = batch.size();
-        self.bytes += bytes;
-        self.batches.push_back((batch, bytes));
-        while self.bytes > RING_BYTES
-            && let Some((oldest, bytes)) = self.batches.pop_front()
-        {
-            self.bytes -= bytes;
-            self.first = oldest.revision.next();
-            self.first_with_previous = self.first_with_previous.max(self.first);
-        }
+        self.batches.push(batch, bytes, Instant::now(), |oldest| self.first = oldest.revision.next());
+        self.first_with_previous = self.first_with_previous.max(self.first);
     }
 
     /// A page of whole revisions from `from` on, which must be in the ring.
     pub(super) fn page(&self, from: Revision) -> Page {
-        let skipped = self.batches.partition_point(|(batch, _)| batch.revision < from);
-        let newer = self.batches.range(skipped..).flat_map(|(batch, _)| &batch.changes);
+        let newer = self.batches.after(|batch| batch.revision < from).flat_map(|batch| &batch.changes);
         let mut changes: Vec<Change> = Vec::new();
         let mut bytes = 0;
         for change in newer.filter(|change| change.event.version.mod_revision >= from) {
