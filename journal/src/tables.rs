@@ -153,9 +153,9 @@ pub(crate) fn version([position, revision, create_revision, version, lease]: [i6
 /// The CRC-32C of everything in a row.
 pub(crate) fn checksum(event: &Event) -> u32 {
     // With the length, a byte that moves from the key to the value changes the checksum.
-    let lengths_and_integers = [event.key.len() as i64].into_iter().chain(version_columns(&event.version));
-    let checksum = lengths_and_integers
-        .fold(0, |checksum, column| crc32c::crc32c_append(checksum, &column.to_le_bytes()));
+    let mut integers = [event.key.len() as i64; 6];
+    integers[1..].copy_from_slice(&version_columns(&event.version));
+    let checksum = crc32c::crc32c(integers.map(i64::to_le_bytes).as_flattened());
     crc32c::crc32c_append(crc32c::crc32c_append(checksum, &event.key), &event.value)
 }
 
@@ -204,7 +204,12 @@ pub(crate) fn insert_event(log: &Connection, event: &Event) -> Result<()> {
 
 /// Reads a row of `SELECT * FROM log` and compares its checksum.
 pub(crate) fn event(row: &Row<'_>) -> Result<Event> {
-    let event = Event { key: blob(row, 6)?, value: blob(row, 7)?, version: version(integers(row)?) };
+    checked_event(row, version(integers(row)?))
+}
+
+/// Reads the columns of such a row after those of its version.
+fn checked_event(row: &Row<'_>, version: Version) -> Result<Event> {
+    let event = Event { key: blob(row, 6)?, value: blob(row, 7)?, version };
     match row.get::<_, u32>(5)? == checksum(&event) {
         true => Ok(event),
         false => {
@@ -215,13 +220,13 @@ pub(crate) fn event(row: &Row<'_>) -> Result<Event> {
 }
 
 /// Reads a row with lengths in the place of key and value.
-fn lengths(row: &Row<'_>) -> Result<Event> {
+fn lengths(row: &Row<'_>, version: Version) -> Result<Event> {
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
     let zeros = |column| -> Result<Bytes> {
         let length = row.get::<_, u32>(column)? as usize;
         Ok(ZEROS.get(..length).map_or_else(|| vec![0; length].into(), Bytes::from_static))
     };
-    Ok(Event { key: zeros(5)?, value: zeros(6)?, version: version(integers(row)?) })
+    Ok(Event { key: zeros(5)?, value: zeros(6)?, version })
 }
 
 /// All leases, by ID.
@@ -293,8 +298,8 @@ pub(crate) fn events(
     content: Content,
     is_wanted: impl Fn(Position) -> bool,
 ) -> Result<Vec<Event>> {
-    let (columns, event): (_, fn(&Row<'_>) -> _) = match content {
-        Content::Complete => ("*", event),
+    let (columns, event): (_, fn(&Row<'_>, _) -> _) = match content {
+        Content::Complete => ("*", checked_event),
         Content::Lengths => {
             ("position, revision, create_revision, version, lease, length(key), length(value)", lengths)
         }
@@ -305,13 +310,14 @@ pub(crate) fn events(
         let mut select = log.prepare_cached(&sql)?;
         let mut rows = select.query([start.0])?;
         while let Some(row) = rows.next()? {
-            if !is_wanted(Position(row.get(0)?)) {
+            let version = version(integers(row)?);
+            if !is_wanted(version.position) {
                 continue;
             }
-            if budget.ends_before(Revision(row.get(1)?)) {
+            if budget.ends_before(version.mod_revision) {
                 break;
             }
-            let event = event(row)?;
+            let event = event(row, version)?;
             budget.add(event.version.mod_revision, event.size());
             events.push(event);
         }

@@ -20,7 +20,7 @@ use rusqlite::{Connection, Params, params};
 
 use super::database_file::vacuum;
 use super::errors::is_failed_sync;
-use super::wal_index::{Transfer, TransferredState, WalIndex};
+use super::wal_index::{Transfer, TransferredState, WalIndex, read_rows};
 use crate::ReadError;
 use crate::tables::{
     CLEAR_ALARM, PAGE_SIZE, RAISE_ALARM, STORE_AUTH, alarm_columns, auth_columns, insert_event, lease_columns,
@@ -185,8 +185,7 @@ impl Checkpointer {
     }
 
     fn store(&self, transfer: &Transfer) -> Result<(), ReadError> {
-        let events = transfer.rows.iter().map(|(row, segment)| segment.read_event(row.offset, row.length));
-        let events = events.collect::<Result<Vec<_>, _>>()?;
+        let events = read_rows(&transfer.rows)?;
         self.write(|database| {
             let transaction = database.unchecked_transaction()?;
             let mut delete = transaction.prepare_cached("DELETE FROM log WHERE position = ?")?;

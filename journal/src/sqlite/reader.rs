@@ -15,7 +15,7 @@ use rusqlite::Connection;
 
 use super::checkpoint::CheckpointRequests;
 use super::database_file::open_reader;
-use super::wal_index::{Location, WalIndex};
+use super::wal_index::{Location, WalIndex, read_rows};
 use crate::auth::replayed_auth;
 use crate::log::PageBudget;
 use crate::snapshot::{Content, PAGE_BYTES};
@@ -84,9 +84,8 @@ impl SqliteReader {
             })?,
             false => Vec::new(),
         };
-        for (row, segment) in rows.iter().take_while(|(row, _)| row.fits(&mut budget)) {
-            events.push(segment.read_event(row.offset, row.length)?);
-        }
+        let fitting = rows.iter().take_while(|(row, _)| row.fits(&mut budget)).count();
+        events.extend(read_rows(&rows[..fitting])?);
         Ok(events)
     }
 

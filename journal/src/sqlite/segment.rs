@@ -184,19 +184,27 @@ impl Segment {
         Ok(false)
     }
 
-    /// Reads an event and compares its checksum.
-    pub(super) fn read_event(&self, offset: u64, length: u32) -> Result<Event, ReadError> {
+    /// Reads bytes of records.
+    pub(super) fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, ReadError> {
         let (path, at) = (self.path.display(), self.file_offset(offset));
         let mut bytes = vec![0; length as usize];
-        match self.file.read_exact_at(&mut bytes, at) {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                return Err(ReadError::Corrupt(format!(
-                    "{path} ends before byte {}",
-                    at + u64::from(length)
-                )));
+        self.file.read_exact_at(&mut bytes, at).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => {
+                ReadError::Corrupt(format!("{path} ends before byte {}", at + length))
             }
-            read => read.map_err(|error| ReadError::Failed(format!("{path}: {error}")))?,
-        }
+            _ => ReadError::Failed(format!("{path}: {error}")),
+        })?;
+        Ok(bytes)
+    }
+
+    /// Reads an event and compares its checksum.
+    pub(super) fn read_event(&self, offset: u64, length: u32) -> Result<Event, ReadError> {
+        self.event(offset, self.read(offset, length.into())?)
+    }
+
+    /// Decodes the event that was read at this offset, and compares its checksum.
+    pub(super) fn event(&self, offset: u64, bytes: Vec<u8>) -> Result<Event, ReadError> {
+        let (path, at) = (self.path.display(), self.file_offset(offset));
         match decode(&mut bytes.into()) {
             // The state keeps keys longer than values, and a slice would keep the value in memory, too.
             Ok(Effect::Key(event)) => Ok(Event { key: Bytes::copy_from_slice(&event.key), ..event }),

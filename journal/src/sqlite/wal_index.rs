@@ -15,12 +15,14 @@ use std::sync::Arc;
 use model::{AlarmMember, Auth, Effect, Event, Lease, LeaseId, Position, Revision};
 use rusqlite::{Connection, OptionalExtension as _};
 
-use super::segment::{EVENT_OVERHEAD, Segment};
+use super::segment::{EVENT_OVERHEAD, PAGE, Segment};
 use crate::log::PageBudget;
 use crate::{ReadError, tables};
 
 /// Rows that one transaction of a checkpoint deletes, at most.
 const DELETED_ROWS: usize = 4096;
+/// Rows that one system call reads, at most.
+const ROWS_PER_READ: usize = 32;
 
 /// A row in the write-ahead log.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +51,24 @@ impl Row {
 
 /// A row and the file that contains it.
 pub(super) type LocatedRow = (Row, Arc<Segment>);
+
+/// Reads rows, which are in the order of the log. One system call reads all that are close to each other.
+pub(super) fn read_rows(rows: &[LocatedRow]) -> Result<Vec<Event>, ReadError> {
+    let is_close = |(row, segment): &LocatedRow, (next, next_segment): &LocatedRow| {
+        Arc::ptr_eq(segment, next_segment) && next.offset - row.offset <= 2 * PAGE
+    };
+    let mut events = Vec::with_capacity(rows.len());
+    for rows in rows.chunk_by(is_close).flat_map(|rows| rows.chunks(ROWS_PER_READ)) {
+        let ((first, segment), (last, _)) = (&rows[0], &rows[rows.len() - 1]);
+        let bytes = segment.read(first.offset, last.offset + u64::from(last.length) - first.offset)?;
+        for (row, _) in rows {
+            // A copy, so that a value does not keep its neighbours in memory.
+            let encoded = bytes[(row.offset - first.offset) as usize..][..row.length as usize].to_vec();
+            events.push(segment.event(row.offset, encoded)?);
+        }
+    }
+    Ok(events)
+}
 
 /// Where a reader finds a row.
 pub(super) enum Location {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use actors::{RequestError, Store};
 use bytes::{Bytes, BytesMut};
+use futures_util::stream;
 use model::{Access, Alarm, AlarmAction, AlarmMember, Command, LeaseId, Reply, Revision};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::alarm_request::AlarmAction as RequestedAction;
@@ -19,6 +20,7 @@ use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 
+use super::range_response::{EncodedBody, EncodedMessage, with_bytes_field};
 use super::status;
 use crate::api::context::Context;
 use crate::etcd_messages::alarm_member;
@@ -138,7 +140,8 @@ impl Maintenance for MaintenanceService {
             send_snapshot(&store, &sender);
             drop(permit);
         });
-        Ok(Response::new(SnapshotCall { blobs, shutdown }.into_stream()))
+        let messages = SnapshotCall { blobs, part: Default::default(), shutdown }.into_stream();
+        Ok(EncodedBody::streaming(&self.context.responses, messages).into_response(Box::pin(stream::empty())))
     }
 
     async fn move_leader(
@@ -230,9 +233,12 @@ fn hash_of_all(keys: &model::HashKv, mut leases: Vec<LeaseId>, alarms: &[AlarmMe
 
 /// The bytes of the snapshot in one message: etcd's 32 KiB, which is the most that its clients expect.
 const BLOB_BYTES: usize = 32 * 1024;
-/// Messages that are read before the client takes them, so that the disk and the network work at the same
-/// time. They take 256 KiB for each snapshot.
-const READ_AHEAD: usize = 8;
+/// The field number of `SnapshotResponse.blob`.
+const BLOB_FIELD: u32 = 3;
+/// The bytes that the thread of a snapshot passes to the connection at once. Each time can cost two thread switches.
+const PART_BYTES: usize = 8 * BLOB_BYTES;
+/// Parts that are read before the client takes them, so that the disk and the network work at the same time.
+const READ_AHEAD: usize = 2;
 
 /// Limits the snapshots that are sent at the same time; others wait. Each occupies one of the threads that also read the
 /// log for everyone else, as long as its client likes.
@@ -273,7 +279,7 @@ fn send_blob(blobs: &mpsc::Sender<Blob>, blob: pb::SnapshotResponse) -> io::Resu
 /// where a restore checks it.
 struct BlobSender<'a> {
     blobs: &'a mpsc::Sender<Blob>,
-    /// The next blob.
+    /// The next part.
     blob: BytesMut,
     /// Bytes of the file that are not sent.
     left: u64,
@@ -300,11 +306,11 @@ impl BlobSender<'_> {
 impl Write for BlobSender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.blob.is_empty() {
-            self.blob.reserve(BLOB_BYTES);
+            self.blob.reserve(PART_BYTES);
         }
-        let accepted = bytes.len().min(BLOB_BYTES - self.blob.len());
+        let accepted = bytes.len().min(PART_BYTES - self.blob.len());
         self.blob.extend_from_slice(&bytes[..accepted]);
-        if self.blob.len() == BLOB_BYTES {
+        if self.blob.len() == PART_BYTES {
             self.send()?;
         }
         Ok(accepted)
@@ -322,18 +328,29 @@ fn snapshot_response(remaining_bytes: u64, blob: Bytes) -> pb::SnapshotResponse 
 /// One snapshot on its way to a client.
 struct SnapshotCall {
     blobs: mpsc::Receiver<Blob>,
+    /// The rest of the last part, which has the bytes of several messages.
+    part: pb::SnapshotResponse,
     shutdown: Shutdown,
 }
 
 impl StreamingCall for SnapshotCall {
-    type Response = pb::SnapshotResponse;
+    type Response = EncodedMessage;
 
-    async fn next(&mut self) -> Option<Blob> {
-        tokio::select! {
-            biased;
-            () = &mut self.shutdown => Some(Err(status::stopped())),
-            blob = self.blobs.recv() => blob,
+    async fn next(&mut self) -> Option<Result<EncodedMessage, Status>> {
+        if self.part.blob.is_empty() {
+            let part = tokio::select! {
+                biased;
+                () = &mut self.shutdown => Err(status::stopped()),
+                part = self.blobs.recv() => part?,
+            };
+            match part {
+                Ok(part) => self.part = part,
+                Err(status) => return Some(Err(status)),
+            }
         }
+        let blob = self.part.blob.split_to(self.part.blob.len().min(BLOB_BYTES));
+        let remaining_bytes = self.part.remaining_bytes + self.part.blob.len() as u64;
+        Some(with_bytes_field(&snapshot_response(remaining_bytes, Bytes::new()), BLOB_FIELD, blob))
     }
 }
 
@@ -384,6 +401,7 @@ fn without_patch(version: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
     use tokio::sync::oneshot;
     use tonic::Code;
 
@@ -477,9 +495,15 @@ mod tests {
     #[tokio::test]
     async fn a_snapshot_ends_with_its_digest() {
         let content = vec![5; 2 * BLOB_BYTES + 10];
-        let (blobs, mut received) = mpsc::channel(100);
+        let (blobs, received) = mpsc::channel(100);
         send(content.clone(), blobs).await.expect("sent");
-        let messages: Vec<_> = std::iter::from_fn(|| received.try_recv().ok()).map(Result::unwrap).collect();
+        let shutdown = on_shutdown(&Default::default());
+        let mut call = SnapshotCall { blobs: received, part: Default::default(), shutdown };
+        let mut messages = Vec::new();
+        while let Some(message) = call.next().await {
+            let message = message.expect("a blob").concat();
+            messages.push(pb::SnapshotResponse::decode(&message[5..]).expect("a message after the prefix"));
+        }
         let sizes: Vec<(usize, u64)> = messages.iter().map(|m| (m.blob.len(), m.remaining_bytes)).collect();
         let first_left = (BLOB_BYTES + 10) as u64;
         assert_eq!(sizes, [(BLOB_BYTES, first_left), (BLOB_BYTES, 10), (10, 0), (32, 0)]);
@@ -497,7 +521,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_snapshot_ends_when_the_client_stops_reading() {
         let (blobs, _unread) = mpsc::channel(1);
-        let error = send(vec![0; 2 * BLOB_BYTES], blobs).await.expect_err("no room");
+        let error = send(vec![0; 2 * PART_BYTES], blobs).await.expect_err("no room");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
     }
 }

@@ -271,6 +271,22 @@ pub(super) fn txn_response(
     Ok(vec![memory.share(first)])
 }
 
+/// Encodes a message with one more field, whose bytes are not copied.
+///
+/// # Errors
+/// As [`txn_response`].
+pub(super) fn with_bytes_field(
+    message: &impl Message,
+    field: u32,
+    bytes: Bytes,
+) -> Result<EncodedMessage, Status> {
+    let begin = FieldBuffer::default().length(field, bytes.len());
+    let mut first = prefix(message.encoded_len() + begin.used + bytes.len())?.to_vec();
+    message.encode_raw(&mut first);
+    first.extend_from_slice(begin.bytes());
+    Ok(vec![first.into(), bytes])
+}
+
 /// The prefix of an uncompressed message.
 fn prefix(length: usize) -> Result<[u8; PREFIX_BYTES], Status> {
     let length = u32::try_from(length).map_err(|_| status::message_too_large())?;
