@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use journal::Reader;
-use model::{KeyValue, Position, Revision, State, Value, ValueSource};
+use model::{Event, KeyValue, Position, Revision, State, Value, ValueSource};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -38,6 +38,8 @@ pub struct SharedState {
     /// Read-only transactions of more than one operation since the start.
     transactions: AtomicU64,
     replaced: Mutex<ReplacedValues>,
+    /// The last event that the applier has applied.
+    pub(crate) newest_event: Mutex<Option<Event>>,
     reader: RwLock<Arc<dyn Reader>>,
 }
 
@@ -55,6 +57,7 @@ impl SharedState {
             ranges: AtomicU64::new(0),
             transactions: AtomicU64::new(0),
             replaced: Mutex::default(),
+            newest_event: Mutex::default(),
             reader: RwLock::new(reader),
         })
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use journal::{Identity, IoStats, ReadError, Size, Snapshot};
 use model::{
-    Access, AlarmMember, Auth, AuthInfo, Caller, Command, CompactionHash, HashKv, KeyValue, LeaseId, Limits,
-    PairSink, RangeQuery, Revision, State, Txn, Value, validate,
+    Access, AlarmMember, Auth, AuthInfo, Caller, Command, CompactionHash, Event, HashKv, KeyValue, LeaseId,
+    Limits, PairSink, RangeQuery, Revision, State, Txn, Value, validate,
 };
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -235,6 +235,12 @@ impl Store {
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.shared.revision()
+    }
+
+    /// The last event that was applied since the start.
+    #[must_use]
+    pub fn newest_event(&self) -> Option<Event> {
+        self.shared.newest_event.lock().clone()
     }
 
     /// The oldest readable revision.

@@ -15,15 +15,17 @@
 //! # The disks of the others
 //!
 //! If a majority votes without its newest entries, the cluster loses committed writes. Raft would then delete them on the
-//! members that still have them. Each member therefore remembers the newest revision that it has applied, and does not start
-//! below a leader that has an older one. Its data directory may be the only one with these writes.
+//! members that still have them. Each member therefore remembers the newest event that it has applied, and does not start
+//! below a leader that lacks it. Its data directory may be the only one with these writes.
+//!
+//! Not noticed is a loss of only the last five seconds, or one at revisions that the leader has compacted since.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use actors::{Peer as _, Store};
+use actors::{MemberDescription, Peer as _, Progress, ReplicationMessage, Store};
 use anyhow::{Context as _, Result, ensure};
 use dqlite::dial::Dialer;
 use dqlite::node::{generate_id, generate_learner_id, was_added_as_learner};
@@ -31,15 +33,19 @@ use dqlite::store::{DataDirectory, Pending, RaftFiles};
 use dqlite::wire::{Role, Server};
 use files::atomic_write;
 use journal::Identity;
+use model::{Effect, Event, KvHasher, Revision};
 use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
 
 use super::members::connector;
 use super::peers::{Handshake, PeerTimeouts, RemotePeer};
 
-/// The file with the newest revision that this member has applied.
+/// The file with the newest revision that this member has applied, and the checksum of an event of it.
 pub(super) const APPLIED_REVISION: &str = "applied-revision";
 /// Interval at which it is written.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Limit for the leader to send the events of that revision.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Compares the log of a member that is about to start with what it has reported to the others. Returns whether its disk was
 /// rolled back; then it has a new ID.
@@ -51,26 +57,25 @@ pub(super) async fn check(directory: &DataDirectory, cluster_id: u64, dialer: &D
         Some(own) if !directory.is_pending(Pending::Join) => own,
         _ => return Ok(false),
     };
+    let applied = Applied::read(directory.path())?;
     let mut requests = JoinSet::new();
     for other in directory.members()?.into_iter().filter(|member| member.id != own.id) {
         let handshake = Handshake { from: Identity { cluster_id, member_id: own.id }, to: other.id };
         let peer = RemotePeer::new(connector(dialer, &other.address), handshake, PeerTimeouts::default());
         requests.spawn(async move {
-            let Ok(reported) = peer.reported_entry().await else { return (0, None) };
-            (reported, leader_revision(&peer).await)
+            let Ok(reported) = peer.reported_entry().await else { return (0, false) };
+            (reported, applied.is_lost_on(&peer, own.id).await == Some(true))
         });
     }
     let responses = requests.join_all().await;
-    let applied = read_revision(directory.path())?;
-    if let Some(leader) = responses.iter().find_map(|(_, revision)| *revision) {
-        ensure!(
-            leader >= applied,
-            "the cluster has lost committed writes: its leader is at revision {leader}, but this member has applied revision \
-             {applied}; to keep them, stop the other members and start this one with --force-new-cluster; to discard them, run \
-             taffrail rejoin --data-dir {}",
-            directory.path().display()
-        );
-    }
+    ensure!(
+        responses.iter().all(|(_, is_lost)| !is_lost),
+        "the cluster has lost committed writes: this member has applied revision {}, which the leader lacks or has with other \
+         content; to keep them, stop the other members and start this one with --force-new-cluster; to discard them, run \
+         taffrail rejoin --data-dir {}",
+        applied.revision.0,
+        directory.path().display()
+    );
     let reported = responses.iter().map(|(reported, _)| *reported).max().unwrap_or_default();
     let stored = RaftFiles::last_entry(directory.path()).context("cannot read the log")?.index;
     if stored >= reported {
@@ -98,19 +103,62 @@ pub(super) fn replace_member(directory: &DataDirectory, own: &Server) -> Result<
     Ok(directory.replace_member(id?)?)
 }
 
-/// The revision of a member if it is the leader. A leader has applied the whole log, so the second response has its end.
-async fn leader_revision(peer: &RemotePeer) -> Option<i64> {
-    let member = peer.describe().await.ok()?;
-    let is_leader = member.leader == Some(member.identity.member_id);
-    let member = if is_leader { peer.describe().await.ok()? } else { return None };
-    Some(member.progress.revision.0)
+/// An event that this member has applied, and that is therefore committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Applied {
+    revision: Revision,
+    checksum: Option<u32>,
 }
 
-fn read_revision(data_dir: &Path) -> Result<i64> {
-    let path = data_dir.join(APPLIED_REVISION);
-    match fs::read_to_string(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        text => text?.trim().parse().with_context(|| format!("{} has no revision", path.display())),
+impl Applied {
+    fn of(event: &Event) -> Self {
+        let mut hasher = KvHasher::new(Revision::NEVER_COMPACTED);
+        hasher.add(event);
+        Self { revision: event.version.mod_revision, checksum: Some(hasher.finish().crc) }
+    }
+
+    fn read(data_dir: &Path) -> Result<Self> {
+        let path = data_dir.join(APPLIED_REVISION);
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            text => text?,
+        };
+        let mut numbers = text.split_whitespace();
+        let invalid = || format!("{} has no revision", path.display());
+        Ok(Self {
+            revision: Revision(numbers.next().unwrap_or_default().parse().with_context(invalid)?),
+            checksum: numbers.next().map(str::parse).transpose().with_context(invalid)?,
+        })
+    }
+
+    fn write(self, data_dir: &Path) -> io::Result<()> {
+        let checksum = self.checksum.map(|checksum| format!(" {checksum}")).unwrap_or_default();
+        atomic_write(&data_dir.join(APPLIED_REVISION), &format!("{}{checksum}", self.revision.0))
+    }
+
+    /// Whether a peer is the leader and lacks this event; none if the peer cannot tell.
+    async fn is_lost_on(self, peer: &RemotePeer, own_id: u64) -> Option<bool> {
+        peer.describe().await.ok().filter(MemberDescription::is_leader)?;
+        // A leader has applied the whole log, so the second response has its end.
+        if peer.describe().await.ok()?.progress.revision < self.revision {
+            return Some(true);
+        }
+        self.checksum?;
+        // The leader may have given the revision to another write since. Its history tells, unless it is compacted.
+        let before = Progress { revision: Revision(self.revision.0 - 1), ..Progress::default() };
+        let mut history = peer.follow(own_id, before);
+        loop {
+            match timeout(HISTORY_TIMEOUT, history.next()).await.ok()?.ok()? {
+                ReplicationMessage::Reconciled(_) => {}
+                // A batch has whole revisions.
+                ReplicationMessage::Batch { effects, .. } => {
+                    let is_same =
+                        |effect: &Effect| matches!(effect, Effect::Key(event) if Self::of(event) == self);
+                    return Some(!effects.iter().any(is_same));
+                }
+                ReplicationMessage::Continued | ReplicationMessage::TooFarBehind => return None,
+            }
+        }
     }
 }
 
@@ -124,14 +172,17 @@ pub(super) fn forget_revision(data_dir: &Path) -> io::Result<()> {
 
 /// Stores the newest applied revision at every interval, forever.
 pub(super) async fn remember_revision(data_dir: PathBuf, store: Store) {
-    let mut stored = read_revision(&data_dir).unwrap_or_default();
+    let mut stored = Applied::read(&data_dir).unwrap_or_default().revision;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let revision = store.revision().0;
+        // A member that has loaded a snapshot has applied no event of its revision.
+        let revision = store.revision();
+        let event = store.newest_event().filter(|event| event.version.mod_revision >= revision);
         if revision > stored {
-            let path = data_dir.join(APPLIED_REVISION);
-            match spawn_blocking(move || atomic_write(&path, &revision.to_string())).await {
-                Ok(Ok(())) => stored = revision,
+            let applied = event.as_ref().map_or(Applied { revision, checksum: None }, Applied::of);
+            let data_dir = data_dir.clone();
+            match spawn_blocking(move || applied.write(&data_dir)).await {
+                Ok(Ok(())) => stored = applied.revision,
                 error => tracing::debug!(?error, "cannot store the applied revision"),
             }
         }

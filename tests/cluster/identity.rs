@@ -200,7 +200,7 @@ async fn the_only_copy_of_lost_writes_is_kept() {
     let remembered = cluster.nodes[0].data_dir.join("applied-revision");
     eventually(|| async {
         let revision = fs::read_to_string(&remembered).unwrap_or_default();
-        (revision == newest.to_string()).then_some(()).ok_or(revision)
+        revision.starts_with(&format!("{newest} ")).then_some(()).ok_or(revision)
     })
     .await;
     cluster.nodes[0].kill();
@@ -208,10 +208,16 @@ async fn the_only_copy_of_lost_writes_is_kept() {
     copy_files(&old, &data_dir);
     cluster.restart(&[1, 2]).await;
 
-    cluster.nodes[0].start(&[]);
-    assert_eq!(cluster.nodes[0].wait().await.code(), Some(1));
-    let log = cluster.nodes[0].log_tail();
-    assert!(log.contains("the cluster has lost committed writes"), "{log}");
+    // First the others are behind. Then they have used the same revisions for other writes.
+    for (refused, writes) in [(1, 0), (2, newest)] {
+        for _ in 0..writes {
+            eventually(|| async { put(&mut cluster.client(1).await, "k", "other").await }).await;
+        }
+        cluster.nodes[0].start(&[]);
+        assert_eq!(cluster.nodes[0].wait().await.code(), Some(1));
+        let log = cluster.nodes[0].log_text();
+        assert_eq!(log.matches("the cluster has lost committed writes").count(), refused, "{log}");
+    }
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     cluster.nodes[0].start(&["--force-new-cluster"]);

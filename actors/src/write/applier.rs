@@ -185,6 +185,9 @@ impl Applier {
             committed
         });
         self.meter.record(&committed.changes);
+        if let Some(newest) = committed.changes.last() {
+            *self.shared.newest_event.lock() = Some(newest.event.clone());
+        }
         self.shared.keep_replaced(committed.changes.iter().filter_map(|change| change.previous.as_ref()));
         self.publish(committed);
     }
