@@ -35,6 +35,39 @@ const MAX_TTL: i64 = 9_000_000_000;
 const MAX_VISITS: usize = 100_000;
 /// A value that a range reads from the log takes as long as so many visits.
 const VISITS_PER_VALUE: usize = 500;
+/// The most bytes that a transaction returns in all its ranges but the largest: more than 128 of the largest values.
+///
+/// etcd has no such limit, so a request of 1 kB can make it copy the whole store 128 times.
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
+
+/// Limits the cost of all ranges of a transaction but the most expensive one, which a request of its own could read as well.
+#[derive(Debug)]
+pub struct RangeBudget {
+    left: usize,
+    largest: usize,
+}
+
+impl RangeBudget {
+    fn new(limit: usize) -> Self {
+        Self { left: limit, largest: 0 }
+    }
+
+    /// The budget for the bytes of a response.
+    #[must_use]
+    pub fn for_response() -> Self {
+        Self::new(MAX_RESPONSE_BYTES)
+    }
+
+    /// Adds the cost of a range.
+    ///
+    /// # Errors
+    /// [`CommandError::TooManyOperations`] if it exceeds the budget.
+    pub fn add(&mut self, cost: usize) -> Result<(), CommandError> {
+        self.left = self.left.checked_sub(cost.min(self.largest)).ok_or(CommandError::TooManyOperations)?;
+        self.largest = self.largest.max(cost);
+        Ok(())
+    }
+}
 
 /// Configured limits of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,9 +227,10 @@ struct Decider<'a> {
     effects: Vec<Effect>,
     /// Operations of the current store transaction, for etcd's metrics.
     ops: TxnOps,
-    /// Keys visited in all ranges, and in the longest one.
-    visited: usize,
-    visited_at_once: usize,
+    visited: RangeBudget,
+    returned: RangeBudget,
+    /// The rows whose values the reply needs from the log.
+    returned_rows: BTreeSet<Position>,
 }
 
 /// Decides a [valid](crate::validate) command on the newest state, and records the effects in the overlay, so that
@@ -222,8 +256,9 @@ pub fn decide(
         base_revision,
         effects: Vec::new(),
         ops: TxnOps::default(),
-        visited: 0,
-        visited_at_once: 0,
+        visited: RangeBudget::new(MAX_VISITS),
+        returned: RangeBudget::for_response(),
+        returned_rows: BTreeSet::new(),
     };
     let result = decider.decide(command);
     decider.count_ops();
@@ -293,24 +328,29 @@ impl Decider<'_> {
         if scan.sorts_by_value() {
             scan.pairs_mut().iter_mut().try_for_each(|pair| self.load_value(pair))?;
         }
-        Ok(scan.finish())
+        let reply = scan.finish();
+        let mut bytes = 0;
+        for pair in &reply.kvs {
+            bytes += pair.key.len();
+            match &pair.value {
+                Value::Resident(value) => bytes += value.len(),
+                // Its length is unknown, but only repetitions make a response larger than the store.
+                Value::Stored(row) if !self.returned_rows.insert(*row) => {
+                    self.visited.add(VISITS_PER_VALUE)?
+                }
+                Value::Stored(_) => {}
+            }
+        }
+        self.returned.add(bytes)?;
+        Ok(reply)
     }
 
     /// Loads a value of a range into memory.
     fn load_value(&mut self, pair: &mut KeyValue) -> Result<(), CommandError> {
         if matches!(pair.value, Value::Stored(_)) {
-            self.count_visits(VISITS_PER_VALUE)?;
+            self.visited.add(VISITS_PER_VALUE)?;
         }
         self.view().load_value(pair)
-    }
-
-    fn count_visits(&mut self, visits: usize) -> Result<(), CommandError> {
-        self.visited += visits;
-        self.visited_at_once = self.visited_at_once.max(visits);
-        match self.visited - self.visited_at_once {
-            ..=MAX_VISITS => Ok(()),
-            _ => Err(CommandError::TooManyOperations),
-        }
     }
 
     /// Reads the pairs of a query at revision `at`, including effects that are not yet applied.
@@ -321,7 +361,7 @@ impl Decider<'_> {
             scan.replace(self.state, &event.key, pair_of(event).as_ref());
         }
         scan.complete(self.state);
-        self.count_visits(scan.visited())?;
+        self.visited.add(scan.visited())?;
         Ok(scan)
     }
 

@@ -39,7 +39,7 @@ mod types;
 
 pub use auth::{Auth, AuthChange, AuthInfo, Caller, Permission, PermissionKind, User};
 pub use authorize::Access;
-pub use decide::{Decision, Limits, ValueSource, decide, validate};
+pub use decide::{Decision, Limits, RangeBudget, ValueSource, decide, validate};
 pub use effect::{Alarm, AlarmMember, Effect, Event, Lease};
 pub use hash::{Checksum, CompactionHash, HashKv, KvHasher, RecordEncoder};
 pub use index::{CompactedVersions, Index};

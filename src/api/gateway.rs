@@ -195,13 +195,16 @@ impl Method {
     /// The body of a streaming request contains one JSON value after the other. That of the response contains lines of
     /// `{"result":...}`, and at the end one of `{"error":...}` if the call failed.
     async fn call_streaming(self, metadata: MetadataMap, body: Body) -> Response {
+        let memory = Arc::clone(&self.responses);
         // The HTTP status depends on the first response of the service, so the response to the client begins with it.
         let first = match self.begin_streaming(metadata, body).await {
             Ok(mut responses) => responses.next().await.map(|first| first.map(|first| (first, responses))),
             Err(status) => Some(Err(status)),
         };
         match first {
-            Some(Ok((first, rest))) => json_response(StatusCode::OK, Body::from_stream(lines(first, rest))),
+            Some(Ok((first, rest))) => {
+                json_response(StatusCode::OK, Body::from_stream(lines(first, rest, memory)))
+            }
             Some(Err(status)) => json_response(http_status(status.code()), Body::from(error_line(&status))),
             None => json_response(StatusCode::OK, Body::empty()),
         }
@@ -331,20 +334,28 @@ impl Responses {
 }
 
 /// The lines of a streaming response.
-fn lines(first: DynamicMessage, rest: Responses) -> impl Stream<Item = Result<Vec<u8>, Infallible>> + Send {
-    stream::unfold((Some(Ok(first)), Some(rest)), |(first, rest)| async move {
+fn lines(
+    first: DynamicMessage,
+    rest: Responses,
+    memory: Arc<ResponseMemory>,
+) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
+    stream::unfold((Some(Ok(first)), Some(rest), memory), |(first, rest, memory)| async move {
         let mut rest = rest?;
         let response = match first {
             Some(first) => first,
             None => rest.next().await?,
         };
         let line = match response {
-            Ok(message) => convert(message.encoded_len(), move || result_line(&message)).await,
+            Ok(message) => {
+                let length = message.encoded_len();
+                let _unread = memory.reserve(length);
+                convert(length, move || result_line(&message)).await
+            }
             Err(status) => Err(status),
         };
         Some(match line {
-            Ok(line) => (Ok(line), (None, Some(rest))),
-            Err(status) => (Ok(error_line(&status)), (None, None)),
+            Ok(line) => (Ok(memory.share(line)), (None, Some(rest), memory)),
+            Err(status) => (Ok(error_line(&status).into()), (None, None, memory)),
         })
     })
 }

@@ -15,10 +15,13 @@ use anyhow::Result;
 use axum::Router;
 use axum::body::Body;
 use axum::routing::future::RouteFuture;
+use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, StatusCode, Version};
+use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
 use pin_project_lite::pin_project;
+use tonic::Status;
 use tower::Service as _;
 use tracing::Span;
 use tracing::instrument::{Instrument as _, Instrumented};
@@ -32,7 +35,11 @@ use crate::config::{Access, Config};
 use crate::observability::logging::REQUEST_SPANS;
 use crate::observability::metrics::{Call, ClientCalls, MeteredRequestBody, MeteredResponseBody, RpcMetrics};
 use crate::request_body::RequestBody;
+use crate::response_memory::{ResponseMemory, SendProgress};
 use crate::transport::{ClientService, Traffic};
+
+/// The beginning of the paths of reads and writes.
+const KV_PATH: &str = "/etcdserverpb.KV/";
 
 /// The request handlers of the server, for all its listeners.
 pub(crate) struct Handlers {
@@ -52,6 +59,7 @@ pub(crate) struct Handlers {
     /// Whether to log the duration of each request (`--request-spans`).
     request_spans: bool,
     store: Store,
+    responses: Arc<ResponseMemory>,
     /// Whether the common names of client certificates are names of users.
     uses_common_names: bool,
 }
@@ -69,6 +77,7 @@ impl Handlers {
         let gateway = config
             .gateway
             .then(|| gateway::router(grpc.routes(), &calls, max_message_bytes, &context.responses));
+        let responses = Arc::clone(&context.responses);
         let pages = PageState::new(context, Arc::clone(&calls));
         let http = pages::router(pages.clone()).merge(gateway.unwrap_or_default());
         Ok(Self {
@@ -80,6 +89,7 @@ impl Handlers {
             max_message_bytes,
             request_spans: config.log.request_spans,
             store,
+            responses,
             uses_common_names: config.auth.uses_common_names,
         })
     }
@@ -100,6 +110,7 @@ impl Handlers {
             calls: self.calls.of_client(String::new()),
             max_message_bytes: self.max_message_bytes,
             request_spans: self.request_spans,
+            progress: SendProgress::new(&self.responses),
             store: self.store.clone(),
             uses_common_names: self.uses_common_names,
             common_name: None,
@@ -115,6 +126,7 @@ pub(crate) struct Mux {
     /// Serves all other requests.
     http: Router,
     calls: Arc<ClientCalls>,
+    progress: Arc<SendProgress>,
     max_message_bytes: usize,
     request_spans: bool,
     store: Store,
@@ -130,14 +142,14 @@ impl Mux {
     }
 
     /// Selects the handler. The body of a gRPC call is wrapped to count its messages.
-    fn route(&self, request: Request<Incoming>) -> ResponseFuture {
+    fn route(&self, request: Request<Incoming>) -> Routed {
         match &self.grpc {
             Some(grpc) if is_grpc(&request) => {
                 let call = self.calls.begin(&request);
                 // Others than reads and writes may wait forever: watches, keep-alives, locks and elections. Authentication
                 // may be enabled meanwhile.
                 let (new_body, common_name): (fn(_, _) -> _, _) =
-                    match request.uri().path().starts_with("/etcdserverpb.KV/") {
+                    match request.uri().path().starts_with(KV_PATH) {
                         true => (RequestBody::new, self.user()),
                         false => (RequestBody::of_long_call, self.common_name.as_ref()),
                     };
@@ -147,13 +159,13 @@ impl Mux {
                 if let Some(common_name) = common_name {
                     request.extensions_mut().insert(common_name.clone());
                 }
-                ResponseFuture::Grpc { future: grpc.call(request), call: Some(call) }
+                Routed::Grpc { future: grpc.call(request), call: Some(call) }
             }
             _ if self.user().is_some() && is_gateway(request.uri().path()) => {
                 let mut rejection = Router::new().fallback(reject_common_name);
-                ResponseFuture::Http { future: rejection.call(request.map(Body::new)) }
+                Routed::Http { future: rejection.call(request.map(Body::new)) }
             }
-            _ => ResponseFuture::Http { future: self.http.clone().call(request.map(Body::new)) },
+            _ => Routed::Http { future: self.http.clone().call(request.map(Body::new)) },
         }
     }
 }
@@ -188,10 +200,18 @@ async fn reject_http() -> Response<Body> {
 }
 
 impl ClientService for Mux {
-    type ResponseBody = MeteredResponseBody;
+    type ResponseBody = ResponseBody;
 
     fn for_client(self, address: String) -> Self {
-        Self { calls: self.calls.of_client(address), ..self }
+        Self {
+            calls: self.calls.of_client(address),
+            progress: SendProgress::new(&self.progress.memory),
+            ..self
+        }
+    }
+
+    fn send_progress(&self) -> Arc<SendProgress> {
+        Arc::clone(&self.progress)
     }
 
     fn for_common_name(self, common_name: String) -> Self {
@@ -201,7 +221,7 @@ impl ClientService for Mux {
 }
 
 impl hyper::service::Service<Request<Incoming>> for Mux {
-    type Response = Response<MeteredResponseBody>;
+    type Response = Response<ResponseBody>;
     type Error = Infallible;
     type Future = Instrumented<ResponseFuture>;
 
@@ -210,14 +230,17 @@ impl hyper::service::Service<Request<Incoming>> for Mux {
             true => tracing::debug_span!(target: REQUEST_SPANS, "request", path = request.uri().path()),
             false => Span::none(),
         };
-        self.route(request).instrument(span)
+        let path = request.uri().path();
+        let is_counted = path.starts_with(KV_PATH) || is_gateway(path);
+        ResponseFuture { routed: self.route(request), progress: Arc::clone(&self.progress), is_counted }
+            .instrument(span)
     }
 }
 
 pin_project! {
-    /// The response to a request, with its body counted if it is a gRPC call.
-    #[project = ResponseFutureProjection]
-    pub(crate) enum ResponseFuture {
+    /// The response of a gRPC service or of a router.
+    #[project = RoutedProjection]
+    enum Routed {
         Grpc {
             #[pin]
             future: CallFuture,
@@ -230,19 +253,61 @@ pin_project! {
     }
 }
 
+pin_project! {
+    /// The response to a request.
+    pub(crate) struct ResponseFuture {
+        #[pin]
+        routed: Routed,
+        progress: Arc<SendProgress>,
+        is_counted: bool,
+    }
+}
+
 impl Future for ResponseFuture {
-    type Output = Result<Response<MeteredResponseBody>, Infallible>;
+    type Output = Result<Response<ResponseBody>, Infallible>;
 
     fn poll(self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
-        Poll::Ready(Ok(match self.project() {
-            ResponseFutureProjection::Grpc { future, call } => {
+        let this = self.project();
+        let response = match this.routed.project() {
+            RoutedProjection::Grpc { future, call } => {
                 let response = ready!(future.poll(context))?;
                 call.take().expect("a future is not polled after its end").respond(response)
             }
-            ResponseFutureProjection::Http { future } => {
+            RoutedProjection::Http { future } => {
                 let response = ready!(future.poll(context))?;
                 response.map(|body| MeteredResponseBody::uncounted(tonic::body::Body::new(body)))
             }
-        }))
+        };
+        let (progress, is_counted) = (Arc::clone(this.progress), *this.is_counted);
+        Poll::Ready(Ok(response.map(|body| ResponseBody { body, progress, is_counted })))
+    }
+}
+
+/// The body of a response. Its frames count as unread until they are sent, see `response_memory.rs`.
+pub(crate) struct ResponseBody {
+    body: MeteredResponseBody,
+    progress: Arc<SendProgress>,
+    /// Whether the service has counted the frames while it encoded them.
+    is_counted: bool,
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut task::Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        frame.map_ok(|frame| frame.map_data(|bytes| self.progress.track(bytes, self.is_counted)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }

@@ -53,6 +53,7 @@ use tokio_util::sync::CancellationToken;
 use super::stream::BufferedStream;
 use super::tls::TlsAcceptor;
 use crate::config::Keepalive;
+use crate::response_memory::SendProgress;
 
 /// The first byte of a TLS connection (RFC 8446, section 5.1). No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 22;
@@ -107,6 +108,9 @@ pub(crate) trait ClientService:
     /// The service for a connection from this address.
     fn for_client(self, address: String) -> Self;
 
+    /// Tells whether the client of this connection reads its responses.
+    fn send_progress(&self) -> Arc<SendProgress>;
+
     /// The service for a connection whose client has a certificate with this common name.
     fn for_common_name(self, common_name: String) -> Self;
 }
@@ -148,9 +152,7 @@ pub(super) async fn serve<S: ClientService>(
     options: ConnectionOptions,
 ) -> Result<()> {
     match protocols {
-        Protocols { plain: Some(service), tls: None } => {
-            serve_http(stream, service.for_client(from), &options).await
-        }
+        Protocols { plain: Some(service), tls: None } => serve_http(stream, from, service, &options).await,
         Protocols { plain: None, tls: Some(tls) } => serve_tls(stream, from, tls, &options).await,
         Protocols { plain: Some(service), tls: Some(tls) } => {
             // The buffer holds only the first byte, so later reads do not pass through it.
@@ -162,7 +164,7 @@ pub(super) async fn serve<S: ClientService>(
             };
             match first {
                 Some(TLS_HANDSHAKE) => serve_tls(stream, from, tls, &options).await,
-                _ => serve_http(stream, service.for_client(from), &options).await,
+                _ => serve_http(stream, from, service, &options).await,
             }
         }
         Protocols { plain: None, tls: None } => Ok(()),
@@ -176,21 +178,23 @@ async fn serve_tls<S: ClientService>(
     options: &ConnectionOptions,
 ) -> Result<()> {
     let stream = tls.accept(stream, &from).await?;
-    let service = service.for_client(from);
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let service = match certificate.and_then(|certificate| Owner::of(certificate).ok()?.common_name) {
         Some(common_name) => service.for_common_name(common_name),
         None => service,
     };
-    serve_http(stream, service, options).await
+    serve_http(stream, from, service, options).await
 }
 
 /// Serves HTTP/1.1 or HTTP/2. The first bytes of the client decide.
 async fn serve_http<S: ClientService>(
     stream: impl ByteStream,
+    from: String,
     service: S,
     options: &ConnectionOptions,
 ) -> Result<()> {
+    let service = service.for_client(from.clone());
+    let progress = service.send_progress();
     let requests = PendingRequests::new(options.offload.clone());
     let http = http_builder(options, requests.executor());
     let stream = BufferedStream::new(stream, options.keepalive.min_time);
@@ -210,6 +214,10 @@ async fn serve_http<S: ClientService>(
             driver.await
         }
         () = abandoned => Ok(()),
+        () = progress.stalled() => {
+            tracing::warn!(from, "closed a connection: its client reads no responses, and other clients need their memory");
+            return Ok(());
+        }
     };
     // The last poll of the driver may have left bytes in the buffer, such as the final GOAWAY frame.
     let flushed = poll_fn(|context| stream.write_out(context));

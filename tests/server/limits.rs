@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest, request_op,
+    Compare, PutRequest, RangeRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest,
+    WatchCreateRequest, WatchRequest, request_op, watch_request,
 };
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -134,12 +135,14 @@ async fn large_reads_wait_for_clients_that_do_not_read() {
     let operation = RequestOp { request: Some(request_op::Request::RequestRange(list.clone())) };
     let txn = TxnRequest { success: vec![operation; 4], ..TxnRequest::default() };
     assert_eq!(client.txn(txn).await.unwrap().into_inner().responses.len(), 4);
-    let unread: Vec<_> = (0..30).map(|_| unread_list(&server)).collect();
+    let mut unread: Vec<_> = (0..30).map(|_| unread_list(&server)).collect();
     let error = loop {
         match client.range(list.clone()).await {
             Ok(response) => assert_eq!(response.into_inner().kvs.len(), 20),
             Err(error) => break error,
         }
+        // The server closes these connections after a while.
+        unread.push(unread_list(&server));
     };
     assert_eq!((error.code(), error.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
     let (unread_bytes, resident) =
@@ -148,14 +151,53 @@ async fn large_reads_wait_for_clients_that_do_not_read() {
     assert!(resident < 600, "30 lists of 27 MB take {resident} MiB");
     assert!(metric(&server, "taffrail_responses_rejected_total") > 0);
     // Small requests go on.
-    let one = RangeRequest { key: "k/00".into(), keys_only: true, ..RangeRequest::default() };
+    client.put(put("k/20", 10_000)).await.unwrap();
+    let one = RangeRequest { key: "k/20".into(), ..RangeRequest::default() };
     assert_eq!(client.range(one).await.unwrap().into_inner().kvs.len(), 1);
-    client.put(put("k/20", 10)).await.unwrap();
     drop(unread);
     let dropped = Instant::now();
     while let Err(error) = client.range(list.clone()).await {
         assert!(dropped.elapsed() < TIMEOUT, "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_watches_have_the_same_limit_and_lose_their_connection() {
+    let (server, _directory) = Server::start(&["--quota-backend-bytes", "100000000"]);
+    let mut client = kv_client(&server).await;
+    client.put(put("k", 1_000_000)).await.unwrap();
+    let create = WatchCreateRequest { key: "k".into(), start_revision: 1, ..WatchCreateRequest::default() };
+    let watch = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
+    let mut unread = http2_connection(&server);
+    for number in 0..1000 {
+        unread.write_all(&http2::call(2 * number + 1, "/etcdserverpb.Watch/Watch", &watch)).unwrap();
+    }
+    // The client never opens its window of flow control, so this reads only the first 64 KiB of events.
+    let closed = std::thread::spawn(move || unread.read_to_end(&mut Vec::new()));
+    while !closed.is_finished() {
+        let resident = server.resident_mib();
+        assert!(resident < 400, "1,000 events of 1 MB take {resident} MiB");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    closed.join().unwrap().expect("the server closes the connection");
+    client.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap();
+}
+
+#[tokio::test]
+async fn rejects_transactions_that_return_the_store_many_times() {
+    let (server, _directory) = Server::start(&[]);
+    let mut client = kv_client(&server).await;
+    for index in 0..4 {
+        client.put(put(&format!("k/large{index}"), 1_000_000)).await.unwrap();
+    }
+    let list = RangeRequest { key: "k/".into(), range_end: "k0".into(), ..RangeRequest::default() };
+    for puts in [0, 1] {
+        let mut txn = transaction_of(puts);
+        txn.success.resize(100, RequestOp { request: Some(request_op::Request::RequestRange(list.clone())) });
+        let error = client.txn(txn).await.map(drop).unwrap_err();
+        assert_eq!(error.message(), "etcdserver: too many operations in txn request");
+    }
+    assert_eq!(count(&mut client).await, 4);
 }
 
 #[tokio::test]

@@ -26,8 +26,8 @@ use actors::{Committed, RangeChunks, RangePart, Store, TxnRanges};
 use bytes::Bytes;
 use futures_util::stream;
 use model::{
-    Access, Caller, Command, CommandError, KeyRange, Operation, PairSink as _, RangeQuery, RangeReply, Reply,
-    Revision, SortOrder, Txn,
+    Access, Caller, Command, CommandError, KeyRange, Operation, PairSink as _, RangeBudget, RangeQuery,
+    RangeReply, Reply, Revision, SortOrder, Txn,
 };
 use prost::Message;
 use proto::etcdserverpb as pb;
@@ -304,12 +304,14 @@ impl KvService {
     /// Reads and encodes all ranges of a transaction, or returns `None` as [`read_if_room`](Self::read_if_room).
     async fn read_operations(&self, txn: &TxnRanges) -> Result<Option<Vec<EncodedMessage>>, Status> {
         let mut operations = Vec::with_capacity(txn.ranges.len());
-        let mut bytes = 0;
+        let (mut bytes, mut budget) = (0, RangeBudget::for_response());
         for query in &txn.ranges {
             let Some((encoder, reply)) = self.read_if_room(query, bytes).await? else { return Ok(None) };
             let operation = encoder.finish_operation(etcd_messages::revision_only(txn.revision), &reply)?;
+            let length = operation.iter().map(Bytes::len).sum();
+            budget.add(length).map_err(status::rejected)?;
             // The first piece was counted before its unused front was cut off.
-            bytes += FRONT_BYTES + operation.iter().map(Bytes::len).sum::<usize>();
+            bytes += FRONT_BYTES + length;
             operations.push(operation);
         }
         Ok(Some(operations))
@@ -359,20 +361,18 @@ impl StreamingCall for RangeStreamCall {
             return Some(Err(error));
         }
         let responses = &self.context.responses;
-        if !responses.has_room(CHUNK_BYTES_MAX, 0)
-            && let Err(error) = responses.wait_for_room(Instant::now()).await
-        {
+        if let Err(error) = responses.admit(CHUNK_BYTES_MAX).await {
             return Some(Err(status::status(error)));
         }
         let part = tokio::select! {
             biased;
             () = &mut self.shutdown => return Some(Err(status::stopped())),
-            part = self.chunks.next_into(RangeEncoder::new(responses, 0)) => part?,
+            part = self.chunks.next_into(RangeEncoder::for_chunk(responses)) => part?,
         };
         let (encoder, last) = match part {
             Ok(RangePart::Written(encoder, last)) => (encoder, last),
             Ok(RangePart::Pairs(chunk)) => {
-                let mut encoder = RangeEncoder::new(responses, 0);
+                let mut encoder = RangeEncoder::for_chunk(responses);
                 chunk.kvs.iter().for_each(|pair| encoder.add(pair.into()));
                 (encoder, chunk.last)
             }

@@ -20,7 +20,6 @@ use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
 
 use actors::RequestError;
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -103,6 +102,11 @@ impl<'a> RangeEncoder<'a> {
         let (full, piece) = (Vec::new(), Vec::new());
         let allowed = MIN_COUNTED;
         Self { memory, full, piece, full_bytes: 0, other_bytes: 0, limit, allowed, is_refused: false }
+    }
+
+    /// An encoder that takes every pair, because a stream cannot read a chunk again. The stream waits for room before each one.
+    pub(super) fn for_chunk(memory: &'a Arc<ResponseMemory>) -> Self {
+        Self { allowed: usize::MAX, ..Self::new(memory, 0) }
     }
 
     /// The same for a response that has so many bytes already.
@@ -465,10 +469,7 @@ pub(super) async fn respond<T: Message + Default>(
     if length > PIECE_BYTES {
         offload_current_request().await;
     }
-    if !memory.has_room(length, 0) {
-        let freed = memory.wait_for_room(Instant::now()).await;
-        freed.map_err(|_| status::status(RequestError::TimedOut))?;
-    }
+    memory.admit(length).await.map_err(|_| status::status(RequestError::TimedOut))?;
     let mut message = Vec::with_capacity(PREFIX_BYTES + length);
     message.extend(prefix(length)?);
     response.encode_raw(&mut message);
@@ -509,6 +510,19 @@ mod tests {
     use proto::etcdserverpb::response_op::Response::ResponseRange;
 
     use crate::etcd_messages::range_response;
+
+    #[test]
+    fn a_chunk_is_complete_if_the_memory_fills_meanwhile() {
+        let memory = ResponseMemory::new(Some(0));
+        let mut encoder = RangeEncoder::for_chunk(&memory);
+        let _unread = memory.share(vec![0; memory.report().capacity as usize]);
+        let value = Value::Resident(vec![1; 1000].into());
+        let pair = KeyValue { key: "key".into(), value, version: Version::default() };
+        (0..500).for_each(|_| encoder.add((&pair).into()));
+        let message = encoder.finish_chunk(None, &RangeReply::default()).unwrap().concat();
+        let chunk = pb::RangeStreamResponse::decode(&message[PREFIX_BYTES..]).unwrap();
+        assert_eq!(chunk.range_response.unwrap().kvs.len(), 500);
+    }
 
     fn number() -> impl Strategy<Value = i64> {
         prop_oneof![Just(0), 1..200_i64, any::<i64>()]

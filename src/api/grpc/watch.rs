@@ -91,36 +91,19 @@ impl StreamingCall for WatchStream {
     type Response = pb::WatchResponse;
 
     async fn next(&mut self) -> Option<Result<Self::Response, Status>> {
-        if let Some(fragment) = self.fragments.pop_front() {
-            return Some(Ok(fragment));
-        }
-        loop {
-            // Requests come before responses: a client that receives many events must still be able to cancel.
-            tokio::select! {
-                biased;
-                () = &mut self.shutdown => return Some(Err(status::stopped())),
-                () = &mut self.leader_lost => return Some(Err(status::no_leader())),
-                request = next_request(&self.requests, &mut self.received), if self.is_receiving => match request {
-                    Ok(Some(request)) => {
-                        let Some(request) = watch_request(request) else { continue };
-                        if let Err(error) = check(&self.context, &self.credentials, &request).await {
-                            return Some(Ok(self.reject(&error)));
-                        }
-                        self.requests.send(request);
-                    }
-                    // gRPC permits this: the client continues to receive events.
-                    Ok(None) => self.is_receiving = false,
-                    Err(error) if error.code() == tonic::Code::Cancelled => {
-                        return Some(Err(status::watch_canceled()));
-                    }
-                    Err(error) => return Some(Err(status::unreadable_message(error))),
-                },
-                response = self.responses.next() => {
-                    return Some(response.map(|response| self.encode(response)).ok_or_else(status::stopped));
-                }
-            }
-        }
+        let response = match self.next_response().await {
+            Ok(response) => response,
+            failed => return Some(failed),
+        };
+        Some(admit(&self.context, response.encoded_len()).await.map(|()| response))
     }
+}
+
+/// Waits until a response of this length fits into the memory for unread ones. The error has the code after which etcd's
+/// clients resume their watches on a new stream.
+async fn admit(context: &Context, length: usize) -> Result<(), Status> {
+    let admitted = context.responses.admit(length).await;
+    admitted.map_err(|error| Status::unavailable(status::status(error).message()))
 }
 
 /// Checks whether the client may watch this range. As in etcd, a watch goes on if the permission is revoked later.
@@ -149,6 +132,46 @@ async fn next_request(
 }
 
 impl WatchStream {
+    /// Forwards requests until there is a response.
+    async fn next_response(&mut self) -> Result<pb::WatchResponse, Status> {
+        if let Some(fragment) = self.fragments.pop_front() {
+            return Ok(fragment);
+        }
+        loop {
+            // Requests come before responses: a client that receives many events must still be able to cancel.
+            tokio::select! {
+                biased;
+                () = &mut self.shutdown => return Err(status::stopped()),
+                () = &mut self.leader_lost => return Err(status::no_leader()),
+                request = next_request(&self.requests, &mut self.received), if self.is_receiving => match request {
+                    Ok(Some(request)) => {
+                        let Some(request) = watch_request(request) else { continue };
+                        if let Err(error) = check(&self.context, &self.credentials, &request).await {
+                            return Ok(self.reject(&error));
+                        }
+                        // The hub would fill the queue of this stream with history.
+                        if let WatchRequest::Create(create) = &request
+                            && (Revision::INITIAL..=self.context.store.revision()).contains(&create.start_revision)
+                            && let Err(error) = admit(&self.context, usize::MAX).await
+                        {
+                            return Err(error);
+                        }
+                        self.requests.send(request);
+                    }
+                    // gRPC permits this: the client continues to receive events.
+                    Ok(None) => self.is_receiving = false,
+                    Err(error) if error.code() == tonic::Code::Cancelled => {
+                        return Err(status::watch_canceled());
+                    }
+                    Err(error) => return Err(status::unreadable_message(error)),
+                },
+                response = self.responses.next() => {
+                    return response.map(|response| self.encode(response)).ok_or_else(status::stopped);
+                }
+            }
+        }
+    }
+
     /// The response to a watch that the client may not create.
     fn reject(&mut self, error: &Status) -> pb::WatchResponse {
         let reason = CancelReason::Rejected(go_text(error));
