@@ -33,7 +33,8 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{Authenticator, Context as ApiContext, Handlers, MemberInfo, RequestLimits};
 #[cfg(feature = "dqlite")]
 use crate::cluster::{
-    ClusterMember, GrowthRequest, IdlePeerPort, Members, become_member, discover, remove_incomplete_member,
+    ClusterMember, GrowthRequest, IdlePeerPort, Members, become_member, discover, remove_deleted_member,
+    remove_incomplete_member,
 };
 use crate::config::{Backend, ClusterConfig, Config};
 use crate::process::Signals;
@@ -178,6 +179,10 @@ impl Server {
         #[cfg(feature = "dqlite")]
         if let Some(member) = self.member {
             member.stop().await;
+            if remove_deleted_member(&config.data_dir)? {
+                let _rarely_written = std::fs::remove_file(config.data_dir.join(LEASE_CLOCK));
+                tracing::warn!("the data directory was emptied while this member ran; it stays empty");
+            }
         }
         tracing::info!("stopped");
         result

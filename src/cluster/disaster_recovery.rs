@@ -32,7 +32,7 @@ use super::identity::{compute_cluster_id, describe, store_cluster_id};
 use crate::config::FirstMember;
 
 /// Lock files, which stay in their directory. They are locked by this process, and an open lock cannot move.
-const LOCKS: [&str; 2] = ["store-lock", "dqlite-lock"];
+pub(super) const LOCKS: [&str; 2] = ["store-lock", "dqlite-lock"];
 
 /// The file that remembers `--force-new-cluster`.
 pub(super) const FORCED_FILE: &str = "forced-new-cluster";

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use actors::{Pipeline, Store};
 use anyhow::{Context as _, Result, bail, ensure};
-use dqlite::store::{DataDirectory, Pending, StoreError};
+use dqlite::store::{DataDirectory, INFO_FILE, Pending, StoreError};
 use dqlite::wire::{Member, Role, Server};
 use files::{atomic_write, sync_directory};
 use tokio::sync::{mpsc, oneshot};
@@ -27,7 +27,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::disaster_recovery::FORCED_FILE;
+use super::disaster_recovery::{FORCED_FILE, LOCKS};
 use super::disk_rollback::APPLIED_REVISION;
 use super::identity::{CLUSTER_ID, store_cluster_id};
 use super::{ClusterMember, MembershipAdmin, PROMISED_TERM};
@@ -197,6 +197,23 @@ pub(crate) fn remove_incomplete_member(data_dir: &Path) -> Result<()> {
         remove(data_dir, MOVING_LOG)?;
     }
     Ok(())
+}
+
+/// Deletes what a stopped member has written after its data directory was emptied. Returns whether it was.
+///
+/// `kubeadm reset` empties the directory before it stops the server, and `kubeadm join` requires an empty one.
+///
+/// # Errors
+/// If a file cannot be deleted.
+pub(crate) fn remove_deleted_member(data_dir: &Path) -> Result<bool> {
+    // A member has these files from its start on. The loss of only some of them must not cost it its log.
+    let is_missing = |file| matches!(data_dir.join(file).try_exists(), Ok(false));
+    let was_emptied = data_dir.is_dir() && [INFO_FILE, CLUSTER_ID].into_iter().chain(LOCKS).all(is_missing);
+    if was_emptied {
+        remove_member(&DataDirectory::open(data_dir)?)?;
+        LOCKS.into_iter().try_for_each(|file| remove(data_dir, file))?;
+    }
+    Ok(was_emptied)
 }
 
 /// Deletes all files of a member.

@@ -72,7 +72,9 @@ use crate::version::{ETCD_VERSION, TAFFRAIL};
 
 pub(crate) use disaster_recovery::{create_first_member, recover, rejoin};
 pub(crate) use discovery::discover;
-pub(crate) use growth::{GrowthRequest, Members, become_member, remove_incomplete_member};
+pub(crate) use growth::{
+    GrowthRequest, Members, become_member, remove_deleted_member, remove_incomplete_member,
+};
 pub(crate) use membership::{ListedMember, MembershipAdmin, MembershipError};
 pub(crate) use peer_port::IdlePeerPort;
 

@@ -1,6 +1,7 @@
 //! A server that began alone becomes a cluster without stopping.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, WatchOptions};
@@ -172,4 +173,22 @@ async fn a_single_server_gets_a_new_peer_url_before_it_grows() {
     cluster.until_serving(second).await;
     put(&mut cluster.client(second).await, "through", "the second").await.expect("a forwarded write");
     assert!(!cluster.nodes[0].data_dir.join("peer-urls").exists());
+}
+
+/// `kubeadm reset` empties the data directory before it stops the server, and `kubeadm join` requires an empty one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_data_directory_that_was_emptied_stays_empty() {
+    let mut cluster = Cluster::start(Plan::default()).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let data_dir = cluster.nodes[follower].data_dir.clone();
+    let files = || fs::read_dir(&data_dir).expect("a directory").flatten().map(|file| file.path());
+    // The member may rename a file meanwhile.
+    files().for_each(|file| drop(fs::remove_file(file)));
+    eventually(|| async {
+        put(&mut cluster.client(leader).await, "key", "value").await?;
+        fs::metadata(data_dir.join("applied-revision")).map_err(|error| error.to_string())
+    })
+    .await;
+    cluster.nodes[follower].terminate().await;
+    assert_eq!(files().next(), None);
 }
