@@ -30,6 +30,9 @@ use crate::{member_commands, tcp_proxy};
 /// How much the newest revision grows if data are lost. etcd's guide to disaster recovery has the same number.
 const SALVAGE_BUMP: u64 = 1_000_000_000;
 
+/// The certificates of the etcd that kubeadm runs.
+const KUBEADM_PKI: &str = "/etc/kubernetes/pki/etcd";
+
 /// The error for everything that needs Dqlite.
 #[cfg(not(feature = "dqlite"))]
 pub(crate) const WITHOUT_DQLITE: &str =
@@ -295,6 +298,12 @@ fn next_commands(source: &Path, data_dir: &Path) -> String {
         format!("{serve} --listen-client-urls unix://{socket}\n  snap start k8s.kube-apiserver")
     } else if is_below("/var/lib/rancher/k3s") {
         format!("{serve}\n  k3s server --datastore-endpoint=http://127.0.0.1:2379")
+    } else if is_below("/var/lib/etcd") && Path::new(KUBEADM_PKI).is_dir() {
+        // kube-apiserver keeps its flags, and other processes of the machine stay out.
+        format!(
+            "{serve} --listen-client-urls https://127.0.0.1:2379 --cert-file {KUBEADM_PKI}/server.crt \
+             --key-file {KUBEADM_PKI}/server.key --client-cert-auth --trusted-ca-file {KUBEADM_PKI}/ca.crt"
+        )
     } else {
         format!("{serve}\n  kube-apiserver --etcd-servers=http://127.0.0.1:2379")
     }
