@@ -177,13 +177,22 @@ impl Drop for Reservation {
 #[derive(Debug)]
 pub(crate) struct SendProgress {
     pub(crate) memory: Arc<ResponseMemory>,
+    /// Bytes of the frames that are not sent.
     queued: AtomicU64,
+    /// The number of the others.
     sent: AtomicU64,
+    /// Notified when all are sent.
+    drained: Notify,
 }
 
 impl SendProgress {
     pub(crate) fn new(memory: &Arc<ResponseMemory>) -> Arc<Self> {
-        Arc::new(Self { memory: Arc::clone(memory), queued: AtomicU64::new(0), sent: AtomicU64::new(0) })
+        Arc::new(Self {
+            memory: Arc::clone(memory),
+            queued: AtomicU64::new(0),
+            sent: AtomicU64::new(0),
+            drained: Notify::new(),
+        })
     }
 
     /// Follows a frame until it is sent. Counts it as unread, unless it `is_counted` already.
@@ -191,9 +200,20 @@ impl SendProgress {
         if bytes.len() < MIN_COUNTED {
             return bytes;
         }
-        self.queued.fetch_add(1, Relaxed);
+        self.queued.fetch_add(bytes.len() as u64, Relaxed);
         let reservation = (!is_counted).then(|| self.memory.reserve(bytes.len()));
         Bytes::from_owner(QueuedFrame { bytes, progress: Arc::clone(self), _reservation: reservation })
+    }
+
+    /// Waits until the client has taken all frames.
+    pub(crate) async fn drained(&self) {
+        loop {
+            let drained = self.drained.notified();
+            if self.queued.load(Relaxed) == 0 {
+                return;
+            }
+            drained.await;
+        }
     }
 
     /// Completes if a read was rejected, and this client then takes none of its frames while the memory stays scarce.
@@ -201,7 +221,7 @@ impl SendProgress {
         loop {
             self.memory.exhausted.notified().await;
             let sent = self.sent.load(Relaxed);
-            if self.queued.load(Relaxed) > sent {
+            if self.queued.load(Relaxed) > SMALL_RESPONSE as u64 {
                 tokio::time::sleep(STALL_TIMEOUT).await;
                 if self.sent.load(Relaxed) == sent
                     && self.memory.in_use.load(Relaxed) > self.memory.capacity / 2
@@ -227,7 +247,11 @@ impl AsRef<[u8]> for QueuedFrame {
 
 impl Drop for QueuedFrame {
     fn drop(&mut self) {
+        let length = self.bytes.len() as u64;
         self.progress.sent.fetch_add(1, Relaxed);
+        if self.progress.queued.fetch_sub(length, Relaxed) == length {
+            self.progress.drained.notify_waiters();
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 mod tests;
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -229,8 +229,8 @@ struct Decider<'a> {
     ops: TxnOps,
     visited: RangeBudget,
     returned: RangeBudget,
-    /// The rows whose values the reply needs from the log.
-    returned_rows: BTreeSet<Position>,
+    /// The rows whose values the reply needs from the log, and how often.
+    returned_rows: BTreeMap<Position, usize>,
 }
 
 /// Decides a [valid](crate::validate) command on the newest state, and records the effects in the overlay, so that
@@ -258,7 +258,7 @@ pub fn decide(
         ops: TxnOps::default(),
         visited: RangeBudget::new(MAX_VISITS),
         returned: RangeBudget::for_response(),
-        returned_rows: BTreeSet::new(),
+        returned_rows: BTreeMap::new(),
     };
     let result = decider.decide(command);
     decider.count_ops();
@@ -335,10 +335,14 @@ impl Decider<'_> {
             match &pair.value {
                 Value::Resident(value) => bytes += value.len(),
                 // Its length is unknown, but only repetitions make a response larger than the store.
-                Value::Stored(row) if !self.returned_rows.insert(*row) => {
-                    self.visited.add(VISITS_PER_VALUE)?
+                Value::Stored(row) => {
+                    let times = self.returned_rows.entry(*row).or_default();
+                    *times += 1;
+                    // A client may read a range before and after its writes.
+                    if *times > 2 {
+                        self.visited.add(VISITS_PER_VALUE)?;
+                    }
                 }
-                Value::Stored(_) => {}
             }
         }
         self.returned.add(bytes)?;

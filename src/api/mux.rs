@@ -148,16 +148,19 @@ impl Mux {
                 let call = self.calls.begin(&request);
                 // Others than reads and writes may wait forever: watches, keep-alives, locks and elections. Authentication
                 // may be enabled meanwhile.
-                let (new_body, common_name): (fn(_, _) -> _, _) =
-                    match request.uri().path().starts_with(KV_PATH) {
-                        true => (RequestBody::new, self.user()),
-                        false => (RequestBody::of_long_call, self.common_name.as_ref()),
-                    };
+                let is_kv = request.uri().path().starts_with(KV_PATH);
+                let (new_body, common_name): (fn(_, _) -> _, _) = match is_kv {
+                    true => (RequestBody::new, self.user()),
+                    false => (RequestBody::of_long_call, self.common_name.as_ref()),
+                };
                 let mut request = request.map(|body| {
                     new_body(MeteredRequestBody::new(body, call.clone()), self.max_message_bytes)
                 });
                 if let Some(common_name) = common_name {
                     request.extensions_mut().insert(common_name.clone());
+                }
+                if !is_kv {
+                    request.extensions_mut().insert(Arc::clone(&self.progress));
                 }
                 Routed::Grpc { future: grpc.call(request), call: Some(call) }
             }

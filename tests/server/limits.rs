@@ -1,19 +1,21 @@
 //! Rejected requests: too large, too many at once, or no disk space left.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest,
     WatchCreateRequest, WatchRequest, request_op, watch_request,
 };
 use tokio::task::JoinSet;
 use tonic::Code;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::transport::Channel;
 
 use crate::support::http2::{self, http2_connection};
@@ -169,17 +171,32 @@ async fn unread_watches_have_the_same_limit_and_lose_their_connection() {
     let create = WatchCreateRequest { key: "k".into(), start_revision: 1, ..WatchCreateRequest::default() };
     let watch = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
     let mut unread = http2_connection(&server);
-    for number in 0..1000 {
-        unread.write_all(&http2::call(2 * number + 1, "/etcdserverpb.Watch/Watch", &watch)).unwrap();
-    }
-    // The client never opens its window of flow control, so this reads only the first 64 KiB of events.
-    let closed = std::thread::spawn(move || unread.read_to_end(&mut Vec::new()));
+    unread.write_all(&http2::WINDOW_UPDATE).unwrap();
+    // The client never opens the window of a stream, so this reads only the first 64 KiB of each event.
+    let mut received = unread.try_clone().unwrap();
+    let closed = std::thread::spawn(move || received.read_to_end(&mut Vec::new()));
+    let calls = (0..1000).flat_map(|number| http2::call(2 * number + 1, "/etcdserverpb.Watch/Watch", &watch));
+    unread.write_all(&calls.collect::<Vec<_>>()).unwrap();
+    let plain = WatchClient::new(grpc_channel(server.address()).await);
+    let mut others = [plain.clone().send_compressed(Gzip).accept_compressed(Gzip), plain];
     while !closed.is_finished() {
+        // The watches of other clients go on.
+        for other in &mut others {
+            let mut responses =
+                other.watch(tokio_stream::iter(vec![watch.clone(); 2])).await.unwrap().into_inner();
+            let mut events = 0;
+            for _ in 0..4 {
+                events += responses.message().await.unwrap().unwrap().events.len();
+            }
+            assert_eq!(events, 2);
+        }
         let resident = server.resident_mib();
         assert!(resident < 400, "1,000 events of 1 MB take {resident} MiB");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    closed.join().unwrap().expect("the server closes the connection");
+    if let Err(error) = closed.join().unwrap() {
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset, "the server closes the connection");
+    }
     client.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap();
 }
 

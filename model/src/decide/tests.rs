@@ -52,6 +52,6 @@ fn a_transaction_that_writes_may_read_one_long_range_but_not_many() {
     state.index_mut().evict(0, usize::MAX);
     assert_eq!(outcome(&state, &[sorted(100)]), Ok(()));
     assert_eq!(outcome(&state, &[sorted(1000)]), Err(CommandError::TooManyOperations));
-    assert_eq!(outcome(&state, &[range(1000, false)]), Ok(()));
-    assert_eq!(outcome(&state, &vec![range(1000, false); 2]), Err(CommandError::TooManyOperations));
+    assert_eq!(outcome(&state, &vec![range(1000, false); 2]), Ok(()));
+    assert_eq!(outcome(&state, &vec![range(1000, false); 3]), Err(CommandError::TooManyOperations));
 }

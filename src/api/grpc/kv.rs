@@ -33,6 +33,7 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_server::Kv;
 use proto::etcdserverpb::request_op::Request as Operand;
+use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::auth::split;
@@ -54,6 +55,10 @@ const SHORT_RANGE: i64 = 512;
 /// The same while writes are in progress, because each of them needs the thread several times. This raised
 /// mixed traffic from 14,450 to 18,640 requests a second.
 const SHORT_RANGE_BESIDE_WRITES: i64 = 64;
+
+/// Limits the transactions that write and return a long range; others wait. Their pairs are in memory before they count as a
+/// response.
+static LONG_WRITES: Semaphore = Semaphore::const_new(4);
 
 /// Reads and writes of keys.
 pub(super) struct KvService {
@@ -162,6 +167,7 @@ impl Kv for KvService {
         }
         size?;
         let caller = self.context.caller(&credentials).await?;
+        let _permit = if returns_long_range(&txn) { LONG_WRITES.acquire().await.ok() } else { None };
         let committed = self.submit(caller, Command::Txn(txn)).await?;
         match committed.reply {
             Reply::Txn(reply) => {
@@ -331,6 +337,18 @@ fn is_serializable(request: &pb::TxnRequest) -> bool {
         _ => false,
     };
     request.success.iter().chain(&request.failure).all(is_serializable)
+}
+
+/// Whether a transaction may return many pairs. Those of kube-apiserver, of locks and of elections return single ones.
+fn returns_long_range(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|operation| match operation {
+        Operation::Range(query) => {
+            let limited = (1..=SHORT_RANGE_BESIDE_WRITES).contains(&query.limit);
+            !(limited || query.count_only || matches!(query.range, KeyRange::Single(_)))
+        }
+        Operation::Txn(nested) => returns_long_range(nested),
+        _ => false,
+    })
 }
 
 /// Whether a read could occupy the thread of its connection for long. It must be fast itself, so it does not

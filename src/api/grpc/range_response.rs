@@ -5,8 +5,8 @@
 //! empty message with the bytes attached ([`EncodedBody::into_response`]), and [`Interceptor`](super::Interceptor) makes them the body
 //! ([`AttachedBody::replace`]).
 //!
-//! The bytes are those of the generated code, which a test compares. Other responses are small, and use that
-//! code.
+//! The bytes are those of the generated code, which a test compares. Watches, snapshots and large responses to
+//! writes take the same way to the body.
 //!
 //! The first piece begins with free room, since header and lengths are known only at the end:
 //!
@@ -275,6 +275,22 @@ pub(super) fn txn_response(
     Ok(vec![memory.share(first)])
 }
 
+/// Encodes a message of this length with its prefix.
+///
+/// # Errors
+/// As [`txn_response`].
+pub(super) fn append_message(
+    bytes: &mut Vec<u8>,
+    message: &impl Message,
+    length: usize,
+) -> Result<(), Status> {
+    let prefix = prefix(length)?;
+    bytes.reserve(PREFIX_BYTES + length);
+    bytes.extend(prefix);
+    message.encode_raw(bytes);
+    Ok(())
+}
+
 /// Encodes a message with one more field, whose bytes are not copied.
 ///
 /// # Errors
@@ -470,9 +486,8 @@ pub(super) async fn respond<T: Message + Default>(
         offload_current_request().await;
     }
     memory.admit(length).await.map_err(|_| status::status(RequestError::TimedOut))?;
-    let mut message = Vec::with_capacity(PREFIX_BYTES + length);
-    message.extend(prefix(length)?);
-    response.encode_raw(&mut message);
+    let mut message = Vec::new();
+    append_message(&mut message, &response, length)?;
     Ok(EncodedBody::unary(memory, vec![memory.share(message)]).into_response(T::default()))
 }
 

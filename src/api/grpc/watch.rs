@@ -13,6 +13,8 @@ use actors::{
     CancelReason, WatchCreate, WatchEvent, WatchRequest, WatchRequests, WatchResponse, WatchResponses,
 };
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
+use futures_util::stream;
 use model::{Access, Event, KeyRange, Revision};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
@@ -26,11 +28,16 @@ use proto::mvccpb::event::EventType;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::auth::credentials;
+use super::range_response::{EncodedBody, EncodedMessage, append_message};
 use super::status;
 use crate::api::authentication::Credentials;
 use crate::api::context::{Context, LeaderLost};
 use crate::etcd_messages::key_value;
+use crate::response_memory::SendProgress;
 use crate::streaming::{ResponseStream, Shutdown, StreamingCall, on_shutdown};
+
+/// Responses are passed to the HTTP library together up to this size, bytes.
+const FRAME_BYTES: usize = 32 << 10;
 
 /// Changes of keys.
 pub(super) struct WatchService {
@@ -52,6 +59,8 @@ impl Watch for WatchService {
         let stream = WatchStream {
             context,
             credentials: credentials(&request),
+            progress: request.extensions().get().cloned(),
+            is_compressed: request.metadata().contains_key("grpc-accept-encoding"),
             received: request.into_inner(),
             is_receiving: true,
             requests,
@@ -60,7 +69,8 @@ impl Watch for WatchService {
             shutdown,
             leader_lost,
         };
-        Ok(Response::new(stream.into_stream()))
+        Ok(EncodedBody::streaming(&self.context.responses, stream.into_stream())
+            .into_response(Box::pin(stream::empty())))
     }
 }
 
@@ -72,6 +82,10 @@ impl Watch for WatchService {
 struct WatchStream {
     context: Arc<Context>,
     credentials: Credentials,
+    /// None for a call of the gateway.
+    progress: Option<Arc<SendProgress>>,
+    /// Whether each response is compressed, and so needs a frame of its own.
+    is_compressed: bool,
     /// Requests of the client.
     received: Streaming<pb::WatchRequest>,
     /// Whether the client may send more requests. It may end its side and continue to receive events.
@@ -81,29 +95,19 @@ struct WatchStream {
     /// A bounded queue of responses. When it is full, the hub stops sending, and later reads the missing
     /// events from the log.
     responses: WatchResponses,
-    /// The remaining fragments of a response.
+    /// The remaining fragments of a response, or one that did not fit into the last frame.
     fragments: VecDeque<pb::WatchResponse>,
     shutdown: Shutdown,
     leader_lost: LeaderLost,
 }
 
 impl StreamingCall for WatchStream {
-    type Response = pb::WatchResponse;
+    /// tonic's encoder would keep a buffer for the largest response as long as the stream exists.
+    type Response = EncodedMessage;
 
-    async fn next(&mut self) -> Option<Result<Self::Response, Status>> {
-        let response = match self.next_response().await {
-            Ok(response) => response,
-            failed => return Some(failed),
-        };
-        Some(admit(&self.context, response.encoded_len()).await.map(|()| response))
+    async fn next(&mut self) -> Option<Result<EncodedMessage, Status>> {
+        Some(self.next_frame().await.map(|frame| vec![frame]))
     }
-}
-
-/// Waits until a response of this length fits into the memory for unread ones. The error has the code after which etcd's
-/// clients resume their watches on a new stream.
-async fn admit(context: &Context, length: usize) -> Result<(), Status> {
-    let admitted = context.responses.admit(length).await;
-    admitted.map_err(|error| Status::unavailable(status::status(error).message()))
 }
 
 /// Checks whether the client may watch this range. As in etcd, a watch goes on if the permission is revoked later.
@@ -132,6 +136,42 @@ async fn next_request(
 }
 
 impl WatchStream {
+    /// Encodes the next response, and the small ones that are ready after it.
+    async fn next_frame(&mut self) -> Result<Bytes, Status> {
+        let response = self.next_response().await?;
+        let (mut frame, length) = (Vec::new(), response.encoded_len());
+        self.admit(length).await?;
+        append_message(&mut frame, &response, length)?;
+        while !self.is_compressed
+            && self.fragments.is_empty()
+            && let Some(response) = self.responses.next_if_ready()
+        {
+            let response = self.encode(response);
+            match response.encoded_len() {
+                length if frame.len() + length <= FRAME_BYTES => {
+                    append_message(&mut frame, &response, length)?
+                }
+                _ => self.fragments.push_front(response),
+            }
+        }
+        Ok(frame.into())
+    }
+
+    /// Waits until a response of this length fits into the memory for unread ones, or until this client has read all of its own:
+    /// other clients must not stop its watches.
+    ///
+    /// The error has the code after which etcd's clients resume their watches on a new stream.
+    async fn admit(&mut self, length: usize) -> Result<(), Status> {
+        let drained = OptionFuture::from(self.progress.as_deref().map(SendProgress::drained));
+        tokio::select! {
+            biased;
+            admitted = self.context.responses.admit(length) => {
+                admitted.map_err(|error| Status::unavailable(status::status(error).message()))
+            }
+            Some(()) = drained => Ok(()),
+        }
+    }
+
     /// Forwards requests until there is a response.
     async fn next_response(&mut self) -> Result<pb::WatchResponse, Status> {
         if let Some(fragment) = self.fragments.pop_front() {
@@ -152,9 +192,8 @@ impl WatchStream {
                         // The hub would fill the queue of this stream with history.
                         if let WatchRequest::Create(create) = &request
                             && (Revision::INITIAL..=self.context.store.revision()).contains(&create.start_revision)
-                            && let Err(error) = admit(&self.context, usize::MAX).await
                         {
-                            return Err(error);
+                            self.admit(usize::MAX).await?;
                         }
                         self.requests.send(request);
                     }

@@ -10,6 +10,8 @@ use super::{Server, TIMEOUT};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 pub(crate) const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
+/// Adds 1 GiB to the flow control window of the connection. Each stream keeps its 64 KiB.
+pub(crate) const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 0, 0x40, 0, 0, 0];
 /// Types of frames.
 pub(crate) const DATA_FRAME: u8 = 0;
 const HEADERS_FRAME: u8 = 1;
