@@ -48,7 +48,8 @@ const IGNORED: &[(&str, Value)] = &[
     ("compaction-batch-limit", Number),
     ("compaction-sleep-interval", Duration),
     ("corrupt-check-time", Duration),
-    ("discovery-fallback", OneOf(&["exit"])),
+    // etcd's sample of a configuration file has `proxy`, which has no effect there either.
+    ("discovery-fallback", OneOf(&["exit", "proxy"])),
     ("discovery-keepalive-time", Duration),
     ("discovery-keepalive-timeout", Duration),
     ("discovery-proxy", Text),

@@ -627,7 +627,7 @@ mod tests {
             let message = error(&[flag]);
             assert!(message.starts_with(flag.split('=').next().unwrap()), "{message}");
         }
-        config(&["--enable-log-rotation=false"], &[]);
+        config(&["--enable-log-rotation=false", "--discovery-fallback=proxy"], &[]);
     }
 
     #[test]
