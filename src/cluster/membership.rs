@@ -16,7 +16,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::RequestError;
+use actors::{Peer as _, RequestError};
 use dqlite::membership::{ChangeError, Membership};
 use dqlite::node::{generate_id, generate_learner_id, was_added_as_learner};
 use dqlite::wire::{Member, Role, Server};
@@ -40,6 +40,8 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 const VISIBLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which the own list is checked for the change.
 const VISIBLE_INTERVAL: Duration = Duration::from_millis(10);
+/// Limit for a removed member to exit. It asks the leader for the members every second.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// An entry of the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -269,11 +271,19 @@ impl MembershipAdmin {
             self.check(&members, |voters| check_removal(voters, id))?;
         }
         // Dqlite reports an unknown ID in another way for each change.
-        member.ok_or(MembershipError::NotFound)?;
+        let member = member.ok_or(MembershipError::NotFound)?;
+        let peer = (id != self.membership.server().id).then(|| self.directory.connect(id, &member.address));
         self.membership.remove(id, CHANGE_TIMEOUT).await?;
         // A removed member receives no changes any more.
-        if id != self.membership.server().id {
+        if let Some(peer) = peer {
             self.until_visible(|members| members.iter().all(|member| member.id != id)).await;
+            // Only the leader can tell the member of its removal, and the client may stop the leader next.
+            let exited = async {
+                while peer.describe().await.is_ok() {
+                    sleep(VISIBLE_INTERVAL).await;
+                }
+            };
+            let _in_time = timeout(EXIT_TIMEOUT, exited).await;
         }
         Ok(())
     }
