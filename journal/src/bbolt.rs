@@ -282,11 +282,12 @@ impl Database {
             }
             Ok(())
         })?;
-        let Some(bucket) = found.filter(|bucket| bucket.len() >= HEADER) else { return Ok(false) };
-        let root = match u64_at(&bucket, 0) {
+        let Some(value) = found else { return Ok(false) };
+        let root = match value.split_at_checked(HEADER).map(|(header, page)| (u64_at(header, 0), page)) {
             // A small bucket is stored in place of the number of its root.
-            0 => bucket[HEADER..].to_vec(),
-            root => self.read_page(root)?,
+            Some((0, page)) if page.len() >= HEADER => page.to_vec(),
+            Some((root @ 1.., _)) => self.read_page(root)?,
+            _ => return Err(self.damaged(self.layout.root, &format!("the bucket {bucket} has no root"))),
         };
         self.walk(root, visit)?;
         Ok(true)
