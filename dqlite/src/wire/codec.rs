@@ -238,11 +238,17 @@ impl Decoder {
     }
 
     pub(super) fn text(&mut self) -> Result<String, DecodeError> {
+        String::from_utf8(self.until_nul()?).map_err(|_| DecodeError::NotUtf8)
+    }
+
+    /// The address of a node. Raft accepts any bytes, and one invalid address must not hide the other members.
+    pub(super) fn address(&mut self) -> Result<String, DecodeError> {
+        Ok(String::from_utf8_lossy(&self.until_nul()?).into_owned())
+    }
+
+    fn until_nul(&mut self) -> Result<Vec<u8>, DecodeError> {
         let length = self.rest.iter().position(|byte| *byte == 0).ok_or(DecodeError::Truncated)?;
-        let end = padded(length + 1).filter(|end| *end <= self.rest.len()).ok_or(DecodeError::Truncated)?;
-        let text = std::str::from_utf8(&self.rest[..length]).map_err(|_| DecodeError::NotUtf8)?.to_owned();
-        self.rest.advance(end);
-        Ok(text)
+        Ok(self.bytes(0, length + 1)?[..length].to_vec())
     }
 
     pub(super) fn blob(&mut self) -> Result<Bytes, DecodeError> {

@@ -111,7 +111,7 @@ impl ServerList {
         list(Decoder::new(self.0), |from| {
             Ok(Member {
                 id: from.u64()?,
-                address: from.text()?,
+                address: from.address()?,
                 role: from.u64().and_then(Role::from_number)?,
             })
         })
@@ -234,7 +234,7 @@ impl Response {
 }
 
 fn server(from: &mut Decoder) -> Result<Server, DecodeError> {
-    Ok(Server { id: from.u64()?, address: from.text()? })
+    Ok(Server { id: from.u64()?, address: from.address()? })
 }
 
 fn file(from: &mut Decoder) -> Result<DatabaseFile, DecodeError> {
