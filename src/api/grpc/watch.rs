@@ -138,11 +138,14 @@ async fn next_request(
 impl WatchStream {
     /// Encodes the next response, and the small ones that are ready after it.
     async fn next_frame(&mut self) -> Result<Bytes, Status> {
+        // A response that was left over goes alone. Otherwise each frame of a backlog would leave one, and the stream would
+        // see neither requests nor the shutdown.
+        let may_add = !self.is_compressed && self.fragments.is_empty();
         let response = self.next_response().await?;
         let (mut frame, length) = (Vec::new(), response.encoded_len());
         self.admit(length).await?;
         append_message(&mut frame, &response, length)?;
-        while !self.is_compressed
+        while may_add
             && self.fragments.is_empty()
             && let Some(response) = self.responses.next_if_ready()
         {
