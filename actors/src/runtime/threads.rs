@@ -22,6 +22,9 @@ pub enum Threads {
 /// Connection tasks that run before the actors on the same thread get their turn. With tokio's default (61)
 /// one busy connection delays every step of every write.
 const TASKS_PER_TURN: u32 = 4;
+/// One of so many tasks is one that another thread has woken, for example with the response to a long read. With tokio's
+/// default (31) that connection misses several turns of the others.
+const TASKS_PER_REMOTE_WAKE: u32 = 2;
 
 /// Runs a server with `threads` threads for its connections. `server` gets the threads to use for its
 /// pipeline.
@@ -34,7 +37,7 @@ pub fn serve_on<S: Future>(threads: usize, server: impl FnOnce(Threads) -> S) ->
         _ => Builder::new_multi_thread(),
     };
     if threads == 1 {
-        builder.event_interval(TASKS_PER_TURN);
+        builder.event_interval(TASKS_PER_TURN).global_queue_interval(TASKS_PER_REMOTE_WAKE);
     }
     builder.worker_threads(threads).thread_name("serve").enable_all();
     let runtime = Arc::new(builder.build()?);

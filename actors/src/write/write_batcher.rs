@@ -27,7 +27,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use actix::{Actor, Context};
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Select, Sender, bounded};
 use journal::{AppendError, Journal, SharedJournal};
 use model::{CommandError, Decision};
 use parking_lot::Mutex;
@@ -560,7 +560,10 @@ impl Drop for WriterThread {
 }
 
 fn write_batches(journal: &Mutex<Box<dyn Journal>>, batches: &Receiver<Batch>, batcher: &Recipient<Written>) {
-    for batch in batches {
+    // A plain `recv` yields the core before it sleeps. The next batch would then wait for the time slice of another thread.
+    let mut select = Select::new();
+    select.recv(batches);
+    while let Ok(batch) = select.select().recv(batches) {
         let written = write(journal.lock().as_mut(), batch);
         batcher.tell(written);
     }
