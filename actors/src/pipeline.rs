@@ -35,7 +35,7 @@ use crate::runtime::threads::{CurrentThread, Executor, Executors, OnArbiter, Thr
 use crate::shared_state::SharedState;
 use crate::store::Store;
 use crate::watch::watch_hub::WatchHub;
-use crate::write::applier::{Applier, BatchSubscribers, GetLeaderState, Replicate};
+use crate::write::applier::{Applier, BatchSubscribers, Replicate, WaitApplied};
 use crate::write::leader_actors::{LeaderActorsBuilder, StartLeaderActors};
 use crate::write::messages::RequestLimit;
 use crate::write::revision_allocator::RevisionAllocator;
@@ -265,9 +265,8 @@ impl Pipeline {
                 let (reply, closed) = oneshot::channel();
                 member.batcher.tell(Close { reply });
                 let _gone = closed.blocking_recv();
-                // The applier replies after the last batch.
                 let (reply, applied) = oneshot::channel();
-                member.applier.tell(GetLeaderState { reply });
+                member.applier.tell(WaitApplied { reply });
                 let _gone = applied.blocking_recv();
             }
             Some(Mode::Clustered { stopping, stopped }) => {

@@ -48,7 +48,7 @@ use crate::peers::messages::{LeaderState, PeerError, Prepare, Progress, Replicat
 use crate::peers::promises::{NoMajority, Promises, prepare_majority};
 use crate::peers::streams::ReplicationReceiver;
 use crate::runtime::mailbox::Mailbox;
-use crate::write::applier::{Applier, GetLeaderState, SetTerm};
+use crate::write::applier::{Applier, SetTerm, WaitApplied};
 use crate::write::leader_actors::{LeaderActors, StartLeaderActors};
 use crate::write::router::{LeaderRole, Role};
 
@@ -286,8 +286,8 @@ impl Leadership {
         let term = actors.term;
         actors.step_down().await;
         self.applier.tell(SetTerm { term: None });
-        // The applier replies after the last batch. The next role continues from the applied revision.
-        let _gone = self.applier.ask(|reply| GetLeaderState { reply }).await;
+        // The next role continues from the applied revision.
+        let _gone = self.applier.ask(|reply| WaitApplied { reply }).await;
         tracing::info!(term = term.0, revision = self.loader.shared.revision().0, "stepped down as leader");
     }
 }

@@ -95,6 +95,11 @@ pub(crate) struct EndCopy {
     pub(crate) reply: oneshot::Sender<bool>,
 }
 
+/// Asks for a reply when all batches that were sent before are applied.
+pub(crate) struct WaitApplied {
+    pub(crate) reply: oneshot::Sender<()>,
+}
+
 /// Asks for the leader's state between two batches.
 pub(crate) struct GetLeaderState {
     /// Gets none if this member is not the leader.
@@ -380,6 +385,9 @@ handlers!(Applier {
     },
     EndCopy => |applier, end, _| {
         let _gone = end.reply.send(applier.copy.take().is_some());
+    },
+    WaitApplied => |_, wait, _| {
+        let _gone = wait.reply.send(());
     },
     GetLeaderState => |applier, get, _| drop(get.reply.send(applier.leader_state())),
 });
