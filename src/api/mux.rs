@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll, ready};
+use std::time::SystemTime;
 
 use actors::Store;
 use anyhow::Result;
@@ -16,7 +17,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::routing::future::RouteFuture;
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, DATE};
 use http::{Request, Response, StatusCode, Version};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -277,7 +278,10 @@ impl Future for ResponseFuture {
                 call.take().expect("a future is not polled after its end").respond(response)
             }
             RoutedProjection::Http { future } => {
-                let response = ready!(future.poll(context))?;
+                let mut response = ready!(future.poll(context))?;
+                if let Ok(date) = httpdate::fmt_http_date(SystemTime::now()).parse() {
+                    response.headers_mut().insert(DATE, date);
+                }
                 response.map(|body| MeteredResponseBody::uncounted(tonic::body::Body::new(body)))
             }
         };

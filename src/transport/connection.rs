@@ -231,6 +231,8 @@ fn http_builder(options: &ConnectionOptions, executor: InlineExecutor) -> auto::
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).half_close(true);
     builder
         .http2()
+        // gRPC clients would get it as metadata, which etcd does not send. `api/mux.rs` adds it to other responses.
+        .auto_date_header(false)
         .timer(TokioTimer::new())
         .keep_alive_interval(options.keepalive.interval)
         .keep_alive_timeout(options.keepalive.timeout)
