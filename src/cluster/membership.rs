@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::{Peer as _, RequestError};
-use dqlite::membership::{ChangeError, Membership};
+use dqlite::membership::{ChangeError, Membership, Status};
 use dqlite::node::{generate_id, generate_learner_id, was_added_as_learner};
 use dqlite::wire::{Member, Role, Server};
 use tokio::sync::Mutex;
@@ -200,6 +200,11 @@ impl MembershipAdmin {
     /// Whether this member votes now.
     pub(crate) async fn is_voter(&self) -> bool {
         self.membership.is_voter().await
+    }
+
+    /// Whether this member keeps no replica. The status alone shows a promotion late.
+    pub(crate) async fn is_spare(&self) -> bool {
+        !self.is_voter().await && *self.membership.status().borrow() == Status::Member(Role::Spare)
     }
 
     /// Adds a member at an address and returns its ID.

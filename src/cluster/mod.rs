@@ -61,6 +61,7 @@ use dqlite::membership::{Config as MembershipConfig, Membership, RoleConfig, Sta
 use dqlite::node::{NodeOptions, RoleTargets};
 use dqlite::store::DataDirectory;
 use dqlite::tls::{Tls, TlsConfig, host};
+use dqlite::wire::Role;
 use journal::{DqliteLog, DqliteOptions, Identity, MemberAttributes, SchemaPolicy};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -151,11 +152,12 @@ impl ClusterMember {
             raft.map_or(0, |raft| raft.commit_index.min(raft.stored_index))
         })));
 
-        let leader = Arc::downgrade(&members);
+        let (leader, status) = (Arc::downgrade(&members), membership.status());
         let log = DqliteLog::new(DqliteOptions {
             cluster_id: identity.cluster_id,
             connector: membership.connector(),
             leader: Arc::new(move || leader.upgrade()?.leader_address()),
+            is_spare: Arc::new(move || *status.borrow() == Status::Member(Role::Spare)),
             clock: Arc::new(clock),
             schema: schema.clone(),
             ..DqliteOptions::new(identity.member_id, membership.socket().address())

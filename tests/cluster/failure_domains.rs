@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::support::calls::within;
+use crate::support::load::equal_hashes;
 use crate::support::{Cluster, Load, Plan, eventually, get, put};
 
 /// Three voters share a failure domain. A fourth member in another one replaces one of them, whose clients notice nothing.
@@ -39,6 +40,19 @@ async fn a_member_in_another_domain_becomes_voter() {
     if cluster.status(0).await.expect("a status").raft_term() == term {
         assert_eq!((losses(&cluster), load.errors()), (before, [].into()));
     }
+    // The replica of the spare ends at its demotion.
+    eventually(|| async {
+        for member in 0..3 {
+            let snapshot = within(cluster.client(member).await.snapshot()).await;
+            if snapshot.is_err_and(|error| error.contains("is a spare")) {
+                return Ok(());
+            }
+        }
+        Err("no member rejects snapshots".to_owned())
+    })
+    .await;
+    let newest = eventually(|| async { put(&mut cluster.client(fourth).await, "after", "x").await }).await;
+    equal_hashes(&cluster, &[0, 1, 2, fourth], newest).await;
 }
 
 async fn voters(cluster: &Cluster) -> Result<Vec<u64>, String> {

@@ -29,6 +29,8 @@ pub struct DqliteOptions {
     pub connector: Arc<dyn Connector>,
     /// The address of the leader. On the leader itself it should return `node`.
     pub leader: LeaderAddress,
+    /// Whether this member is a spare. Its node receives no entries, so a replica from an earlier role stays as it was.
+    pub is_spare: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The lease clock. Its time is stored together with leases.
     pub clock: LeaseClockReading,
     /// The last row that this process has seen. Reads reject copies of the log that lack it.
@@ -55,6 +57,7 @@ impl DqliteOptions {
             node,
             connector: Arc::new(PlainConnector),
             leader: Arc::new(move || Some(leader.clone())),
+            is_spare: Arc::new(|| false),
             clock: Arc::new(|| 0),
             high_water_mark: HighWaterMark::default(),
             schema: SchemaPolicy::for_single_member(),

@@ -208,9 +208,12 @@ impl Reader for DqliteReader {
     }
 
     /// The replica needs to reach only `up_to`, not the newest row. Otherwise every page read during writes would
-    /// need a new snapshot of the replica.
+    /// need a new snapshot of the replica. A spare has no copy of its own, and reads that of the leader.
     fn local_events(&self, from: Revision, up_to: Revision, budget: usize) -> Result<EventPage, ReadError> {
-        match wait_for_replica(|| self.replica.with_revision_if_any(up_to))? {
+        // Each attempt checks the role, because a member learns of its demotion late.
+        let replica =
+            || if (self.options.is_spare)() { Ok(None) } else { self.replica.with_revision_if_any(up_to) };
+        match wait_for_replica(replica)? {
             Some(replica) => replica.events(from, budget),
             None => self.events(from, budget),
         }

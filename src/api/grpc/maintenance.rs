@@ -128,6 +128,14 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.context.require(&request, Access::Admin).await?;
+        #[cfg(feature = "dqlite")]
+        if let Some(cluster) = self.context.members.get()
+            && cluster.is_spare().await
+        {
+            return Err(Status::failed_precondition(
+                "etcdserver: this member is a spare and has no replica; save the snapshot from a voter",
+            ));
+        }
         let mut shutdown = on_shutdown(&self.context.shutdown);
         let permit = tokio::select! {
             biased;
