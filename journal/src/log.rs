@@ -61,8 +61,8 @@ pub trait Reader: Send + Sync + 'static {
         IoStats::default()
     }
 
-    /// The log as it is now, for a backup. It takes little memory and no disk space. But while it exists, a
-    /// compaction frees no space.
+    /// The log as it is now, for a backup. On SQLite, it takes little memory and no disk space, but while it exists, a
+    /// compaction frees no space. On Dqlite, it is a copy of the database in memory.
     fn snapshot(self: Arc<Self>) -> Result<Snapshot, ReadError>;
 
     /// The cluster and member that the log belongs to.

@@ -44,6 +44,8 @@ pub(super) struct ReplicaReader {
     ttl: Duration,
     schema: SchemaPolicy,
     cached: Mutex<Option<CachedSnapshot>>,
+    /// Held during a dump, for which both the node and its client have a copy of the database.
+    dumping: Mutex<()>,
 }
 
 struct CachedSnapshot {
@@ -59,11 +61,13 @@ impl ReplicaReader {
             ttl: options.replica_ttl,
             schema: options.schema.clone(),
             cached: Mutex::new(None),
+            dumping: Mutex::new(()),
         }
     }
 
     /// The bytes of the replica.
     pub(super) fn dump(&self) -> Result<Bytes, QueryError> {
+        let _dumping = self.dumping.lock();
         let mut client = BlockingClient::connect(&PlainConnector, &self.node, self.timeout)?;
         let files = client.run(async |log| log.client.dump(DATABASE, MAX_DUMP).await)?;
         let database = files.into_iter().find(|file| file.name == DATABASE);
@@ -101,9 +105,9 @@ impl ReplicaReader {
         &self,
         required: Revision,
     ) -> Result<Option<Arc<ReplicaSnapshot>>, ReadError> {
-        let is_cached = self.cached.lock().is_some();
-        if !is_cached && self.new_snapshot_if_any()?.is_none() {
-            return Ok(None);
+        if let cached @ None = &mut *self.cached.lock() {
+            let Some(snapshot) = self.new_snapshot_if_any()? else { return Ok(None) };
+            *cached = Some(CachedSnapshot { taken: Instant::now(), snapshot });
         }
         let snapshot = self.cached_or_new(|snapshot| snapshot.revision >= required)?;
         if snapshot.revision < required {
