@@ -292,8 +292,9 @@ impl Check {
 fn reject_learner(is_learner: bool, awaits_vote_after_rollback: bool) -> Result<(), String> {
     match (is_learner, awaits_vote_after_rollback) {
         (false, false) => Ok(()),
-        (true, false) => Err("not supported for learner".to_owned()),
-        (_, true) => Err("the disk was rolled back: no vote until all data are fetched".to_owned()),
+        // With `--voters`, a member may stay without a vote although it has all data.
+        (true, _) => Err("not supported for learner".to_owned()),
+        (false, true) => Err("the disk was rolled back: no vote until all data are fetched".to_owned()),
     }
 }
 
@@ -404,6 +405,7 @@ mod tests {
     fn a_learner_and_a_rolled_back_voter_fail_the_non_learner_check() {
         assert_eq!(reject_learner(false, false), Ok(()));
         assert_eq!(reject_learner(true, false), Err("not supported for learner".to_owned()));
+        assert_eq!(reject_learner(true, true), reject_learner(true, false));
         assert!(reject_learner(false, true).unwrap_err().contains("rolled back"));
     }
 
