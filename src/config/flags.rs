@@ -265,7 +265,7 @@ pub(crate) struct SecurityFlags {
     /// Path to the CA certificates for client certificates (PEM); makes these mandatory
     #[arg(long, value_name = "FILE")]
     pub(crate) trusted_ca_file: Option<PathBuf>,
-    /// Tokens of users: `simple`, or `jwt` with options such as `jwt,sign-method=RS256,priv-key=FILE,ttl=10m`
+    /// Tokens of users: `simple`, or `jwt` with options such as `jwt,sign-method=RS256,priv-key=FILE,ttl=10m`; ES512 is not supported
     #[arg(long, value_name = "TYPE", default_value = "simple")]
     pub(crate) auth_token: String,
     /// Seconds from the last use of a simple token until it expires

@@ -196,7 +196,7 @@ fn read_keys(config: &JwtConfig) -> Result<Format> {
     let signing = private.as_deref().map(|key| match family {
         AlgorithmFamily::Hmac => EncodingKey::from_secret(key),
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(key),
-        AlgorithmFamily::Ec => EncodingKey::from_ec_pem(key),
+        AlgorithmFamily::Ec => signatures::ec_private_key(algorithm, key),
         AlgorithmFamily::Ed => EncodingKey::from_ed_pem(key),
     });
     let signing = signing.transpose().context("priv-key does not fit the sign-method")?;
@@ -220,6 +220,7 @@ fn read_keys(config: &JwtConfig) -> Result<Format> {
 
 #[cfg(test)]
 mod tests {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
     use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
     use super::*;
@@ -269,14 +270,49 @@ mod tests {
     }
 
     #[test]
+    fn reads_sec1_keys_and_rejects_es512() {
+        // A key of PKCS #8 ends with that of SEC 1.
+        for (method, algorithm, start) in
+            [("ES256", &PKCS_ECDSA_P256_SHA256, 29), ("ES384", &PKCS_ECDSA_P384_SHA384, 27)]
+        {
+            let pair = KeyPair::generate_for(algorithm).unwrap();
+            let key = BASE64_STANDARD.encode(&pair.serialize_der()[start..]);
+            let key = format!("-----BEGIN EC PRIVATE KEY-----\n{key}\n-----END EC PRIVATE KEY-----\n");
+            tokens(method, Some(&key), Some(&pair.public_key_pem())).unwrap();
+        }
+        let error = tokens("ES512", None, None).err().unwrap();
+        assert!(format!("{error:#}").contains("\"ES512\" is unknown or not supported"), "{error:#}");
+    }
+
+    fn simple_tokens() -> Tokens {
+        let token_ttl = Duration::from_secs(3600);
+        let config =
+            AuthConfig { tokens: TokenFormat::Simple, token_ttl, bcrypt_cost: 4, uses_common_names: false };
+        Tokens::new(&config).unwrap()
+    }
+
+    #[test]
+    fn a_simple_token_expires_unless_it_is_used() {
+        let tokens = simple_tokens();
+        let mut auth = Auth { token_key: b"key"[..].into(), ..Auth::default() };
+        auth.users.insert("alice".to_owned(), model::User::default());
+        let key = EncodingKey::from_secret(&simple_key(&auth, "alice").unwrap()).unwrap();
+        let claims = Claims { username: "alice".to_owned(), revision: 0, exp: Some(1) };
+        let old = encode(&Header::default(), &claims, &key).unwrap();
+        assert_eq!(tokens.verify(&old, &auth), None, "never used");
+        // The last use left this time, and users have changed since or not.
+        for (left, changes) in [(tokens.ttl / 2, 0), (tokens.ttl / 2, 1), (Duration::ZERO, 0)] {
+            let (now, client) =
+                (Instant::now(), Arc::new(AuthInfo { user: "alice".to_owned(), revision: 0 }));
+            tokens.verified.lock().insert(old.clone(), Verified { client, changes, expires: now + left });
+            assert_eq!(tokens.verify(&old, &auth).is_some(), !left.is_zero());
+            assert_eq!(tokens.verified.lock()[&old].expires >= now + tokens.ttl, !left.is_zero());
+        }
+    }
+
+    #[test]
     fn a_simple_token_ends_with_the_password() {
-        let tokens = Tokens::new(&AuthConfig {
-            tokens: TokenFormat::Simple,
-            token_ttl: Duration::from_secs(60),
-            bcrypt_cost: 4,
-            uses_common_names: false,
-        });
-        let tokens = tokens.unwrap();
+        let tokens = simple_tokens();
         let user = |password: &'static [u8]| model::User { password: password.into(), ..Default::default() };
         let mut auth = Auth { token_key: b"key"[..].into(), ..Auth::default() };
         assert!(tokens.issue("alice", &auth).is_err(), "no such user");

@@ -12,6 +12,8 @@ use ring::signature::{
     EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _, RsaEncoding, RsaKeyPair,
     UnparsedPublicKey, VerificationAlgorithm,
 };
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{PrivateSec1KeyDer, alg_id};
 use signature::{Error, Signer, Verifier};
 
 /// Makes `jsonwebtoken` use these functions in the whole process.
@@ -22,6 +24,22 @@ pub(super) fn install() {
         key_utils: KeyUtils::new_unimplemented(),
     };
     let _is_installed = PROVIDER.install_default();
+}
+
+/// Reads a key for ECDSA. `ring` knows only PKCS #8, so a key of SEC 1 (`EC PRIVATE KEY`) is wrapped in that (RFC 5915).
+pub(super) fn ec_private_key(algorithm: Algorithm, pem: &[u8]) -> Result<EncodingKey> {
+    const SEQUENCE: u8 = 0x30;
+    const BYTES: u8 = 0x04;
+    const VERSION: &[u8] = b"\x02\x01\x00";
+    let Ok(key) = PrivateSec1KeyDer::from_pem_slice(pem) else { return EncodingKey::from_ec_pem(pem) };
+    let der = |tag: u8, content: &[u8]| match u8::try_from(content.len()) {
+        Ok(length @ ..0x80) => Ok([&[tag, length], content].concat()),
+        Ok(length) => Ok([&[tag, 0x81, length], content].concat()),
+        Err(_) => Err(ErrorKind::InvalidKeyFormat),
+    };
+    let curve = if algorithm == Algorithm::ES256 { alg_id::ECDSA_P256 } else { alg_id::ECDSA_P384 };
+    let content = [VERSION, &der(SEQUENCE, &curve)?, &der(BYTES, key.secret_sec1_der())?].concat();
+    Ok(EncodingKey::from_ec_der(&der(SEQUENCE, &content)?))
 }
 
 /// The public key of a private one.
