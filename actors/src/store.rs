@@ -221,6 +221,22 @@ impl Store {
                 saved = hash;
             }
         }
+        self.hash_with(revision, saved).await
+    }
+
+    /// Waits for a revision, and hashes only this member's copy of the log up to it. Members with the same compact revision
+    /// must get the same hash.
+    ///
+    /// # Errors
+    /// The revision is compacted or does not arrive in time, or the log cannot be read.
+    pub async fn hash_own_copy(&self, revision: Revision) -> Result<HashKv, RequestError> {
+        let (timeout, applied) =
+            (self.submitter.roles.request_timeout(), self.shared.wait_for_revision(revision));
+        tokio::time::timeout(timeout, applied).await.map_err(|_| RequestError::TimedOut)?;
+        self.hash_with(revision, CompactionHash::default()).await
+    }
+
+    async fn hash_with(&self, revision: Revision, saved: CompactionHash) -> Result<HashKv, RequestError> {
         let shared = Arc::clone(&self.shared);
         let permit = HASHES.acquire().await;
         // The thread continues if the client cancels the call, and keeps its permit.

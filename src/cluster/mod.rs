@@ -41,6 +41,7 @@ mod discovery;
 mod disk_rollback;
 mod formation;
 mod growth;
+mod hash_check;
 mod identity;
 mod members;
 mod membership;
@@ -190,12 +191,23 @@ impl ClusterMember {
 
         // The service comes last, because peers can use the pipeline as soon as it runs.
         let service =
-            PeerService::new(Arc::new(member.clone()), identity, PeerTimeouts::default(), shutdown.clone());
+            PeerService::new(Arc::new(member.clone()), identity, PeerTimeouts::default(), shutdown.clone())
+                .hashing(member.store().clone());
         let mut tasks = JoinSet::new();
         let socket = membership.socket().clone();
         let port = port.serve(tls, socket, service, shutdown.clone());
         tasks.spawn_on(port, dqlite::proxy::runtime());
         tasks.spawn(upgrader.run());
+        if let Some(interval) = cluster.corrupt_check {
+            tasks.spawn(hash_check::periodically(interval, member.store().clone(), Arc::clone(&members)));
+        }
+        if let Some(interval) = cluster.compact_hash_check {
+            tasks.spawn(hash_check::after_compactions(
+                interval,
+                member.store().clone(),
+                Arc::clone(&members),
+            ));
+        }
         tasks.spawn(disk_rollback::remember_revision(config.data_dir.clone(), member.store().clone()));
         let own = MemberAttributes {
             id: identity.member_id,

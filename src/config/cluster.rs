@@ -80,6 +80,10 @@ pub(crate) struct ClusterConfig {
     pub(crate) max_learners: usize,
     /// Whether to reject changes of the members that endanger the majority.
     pub(crate) strict_reconfig_check: bool,
+    /// Interval at which the leader compares the hashes of the members.
+    pub(crate) corrupt_check: Option<Duration>,
+    /// Interval at which it compares them if there was a compaction.
+    pub(crate) compact_hash_check: Option<Duration>,
     /// Members that can fail together have the same number. Voters are spread across the domains. Zero if
     /// `--failure-domain` is not set.
     pub(crate) failure_domain: u64,
@@ -284,7 +288,15 @@ fn cluster_config(flags: &CommandLine, is_member: bool) -> Result<ClusterConfig,
     }
     let tls = peer_tls(&flags.security, &flags.member.data_dir)?;
     check_schemes(&flags.member.listen_peer_urls, advertised, tls.is_some())?;
+    let features = &flags.features;
+    let checks_compactions =
+        features.compact_hash_check_enabled || is_on(&features.feature_gates, "CompactHashCheck");
+    if checks_compactions && features.compact_hash_check_time.is_zero() {
+        return Err(ConfigError::invalid("--compact-hash-check-time must be >0 (set to 0s)"));
+    }
     Ok(ClusterConfig {
+        corrupt_check: Some(features.corrupt_check_time).filter(|interval| !interval.is_zero()),
+        compact_hash_check: checks_compactions.then_some(features.compact_hash_check_time),
         local_address: local_address(&flags.features.feature_gates, &address),
         listen: flags.member.listen_peer_urls.clone(),
         address,
@@ -372,13 +384,16 @@ pub(crate) fn peer_address(url: &str) -> Result<String, ConfigError> {
 /// Returns the address from which to connect to other members, if the feature gate `SetMemberLocalAddr` is on. As in etcd,
 /// it is the advertised IP address, unless that is on loopback. The other members compare it with the certificate.
 fn local_address(feature_gates: &[String], advertised: &str) -> Option<IpAddr> {
-    let is_on = |gate: &String| {
-        gate.trim().strip_prefix("SetMemberLocalAddr=").is_some_and(|value| go_bool(value) == Ok(true))
-    };
     let (host, _) = advertised.rsplit_once(':')?;
     let host: IpAddr = host.trim_matches(['[', ']']).parse().ok()?;
     let is_suitable = !host.is_loopback() && !host.is_unspecified();
-    (is_suitable && feature_gates.iter().any(is_on)).then_some(host)
+    (is_suitable && is_on(feature_gates, "SetMemberLocalAddr")).then_some(host)
+}
+
+/// Whether a feature gate is on. As in etcd, its last value counts.
+fn is_on(feature_gates: &[String], name: &str) -> bool {
+    let mut gates = feature_gates.iter().filter_map(|gate| gate.split_once('='));
+    gates.rfind(|(gate, _)| gate.trim() == name).is_some_and(|(_, value)| go_bool(value.trim()) == Ok(true))
 }
 
 /// Returns the configuration of mutual TLS. One direction is not enough: every client of the peer port can read and write

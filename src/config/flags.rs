@@ -403,7 +403,17 @@ pub(crate) struct FeatureFlags {
     /// Duration of a unary request above which the server logs it
     #[arg(long, value_name = "DURATION", default_value = "300ms", value_parser = go_duration)]
     pub(crate) warning_unary_request_duration: Duration,
-    /// etcd's feature gates as NAME=BOOL, separated by commas; only SetMemberLocalAddr has an effect
+    /// Interval at which the leader compares the hashes of the members; 0 for never
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = go_duration)]
+    pub(crate) corrupt_check_time: Duration,
+    /// Interval at which it compares them if there was a compaction; needs the feature gate CompactHashCheck
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = go_duration)]
+    pub(crate) compact_hash_check_time: Duration,
+    /// The feature gate CompactHashCheck, as etcd 3.5 names it
+    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_value = "false",
+          default_missing_value = "true", value_parser = go_bool, action = ArgAction::Set)]
+    pub(crate) compact_hash_check_enabled: bool,
+    /// etcd's feature gates as NAME=BOOL, separated by commas; only CompactHashCheck and SetMemberLocalAddr have an effect
     // The others tune parts that do not exist here, or request checks that always happen.
     #[arg(long, value_name = "GATES", value_delimiter = ',')]
     pub(crate) feature_gates: Vec<String>,

@@ -30,8 +30,8 @@ use Value::{Bool, Count, Duration, Number, OneOf, Text};
 /// These could concern safety, but do not:
 ///
 /// - `client-cert-file`: etcd's JSON gateway connects with it to its own server. The gateway here needs no connection.
-/// - `compact-hash-check-*`, `corrupt-check-time`, `initial-corrupt-check`: every row has a checksum, which each member
-///   verifies itself. etcd's members can also diverge because each executes the requests; here they copy the pages of the leader.
+/// - `initial-corrupt-check`: kubeadm sets it. Every row has a checksum, which each member verifies when it
+///   starts. etcd's members can also diverge because each executes the requests; here they copy the pages of the leader.
 /// - `enable-lease-checkpoint*`: the log has the deadlines of leases, so a new leader never shortens one.
 /// - `memory-mlock`: it avoids page faults in bbolt's file.
 /// - `pre-vote`: Dqlite always asks for votes before it begins a new term.
@@ -43,11 +43,8 @@ const IGNORED: &[(&str, Value)] = &[
     ("bootstrap-defrag-threshold-megabytes", Count),
     ("client-cert-file", Text),
     ("client-key-file", Text),
-    ("compact-hash-check-enabled", Bool),
-    ("compact-hash-check-time", Duration),
     ("compaction-batch-limit", Number),
     ("compaction-sleep-interval", Duration),
-    ("corrupt-check-time", Duration),
     // etcd's sample of a configuration file has `proxy`, which has no effect there either.
     ("discovery-fallback", OneOf(&["exit", "proxy"])),
     ("discovery-keepalive-time", Duration),
@@ -134,9 +131,9 @@ pub(super) fn remarks(matches: &ArgMatches) -> impl Iterator<Item = String> {
     let remarks = REMARKS.iter().filter(|(name, _)| is_set(matches, name));
     let gates = matches.try_get_many::<String>("feature_gates").ok().flatten().into_iter().flatten();
     let checks = gates.filter_map(|gate| match gate.trim().split_once('=')? {
-        (name @ ("InitialCorruptCheck" | "CompactHashCheck"), value) if go_bool(value) == Ok(true) => Some(
-            format!("the feature gate {name} has no effect: each member verifies the checksums of its rows"),
-        ),
+        (name @ "InitialCorruptCheck", value) if go_bool(value) == Ok(true) => Some(format!(
+            "the feature gate {name} has no effect: each member verifies the checksums of its rows"
+        )),
         _ => None,
     });
     remarks.map(|(_, remark)| (*remark).to_owned()).chain(checks)

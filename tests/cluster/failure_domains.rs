@@ -9,7 +9,7 @@ use crate::support::{Cluster, Load, Plan, eventually, get, put};
 /// Three voters share a failure domain. A fourth member in another one replaces one of them, whose clients notice nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_in_another_domain_becomes_voter() {
-    let flags = vec!["--voters=3".into(), "--election-timeout=2000".into()];
+    let flags = vec!["--voters=3".into(), "--election-timeout=2000".into(), "--corrupt-check-time=1s".into()];
     let mut cluster = Cluster::start(Plan { flags, ..Plan::default() }).await;
     put(&mut cluster.client(0).await, "kept", "yes").await.expect("a response");
     let losses = |cluster: &Cluster| {
@@ -53,6 +53,13 @@ async fn a_member_in_another_domain_becomes_voter() {
     .await;
     let newest = eventually(|| async { put(&mut cluster.client(fourth).await, "after", "x").await }).await;
     equal_hashes(&cluster, &[0, 1, 2, fourth], newest).await;
+    // The leader has compared the hashes meanwhile, without a false alarm.
+    eventually(|| async {
+        let logs: String = cluster.nodes.iter().map(|node| node.log_text()).collect();
+        assert!(!logs.contains("found hash mismatch"), "{logs}");
+        logs.contains(r#"checked":2"#).then_some(()).ok_or(logs)
+    })
+    .await;
 }
 
 async fn voters(cluster: &Cluster) -> Result<Vec<u64>, String> {

@@ -74,6 +74,7 @@ impl Pass {
         }
         purged &= self.purge_all(rows).await?;
         self.meter.pass_ended(started.elapsed());
+        tracing::info!(revision = self.revision.0, "finished scheduled compaction");
         Ok(purged)
     }
 

@@ -63,7 +63,7 @@ fn attempt(
         Ok((page.compact_revision <= compact_revision).then_some(page.events))
     };
     let hashed = hash_events(shared, KvHasher::new(hashed_after), range, is_hashed, read)?;
-    let is_valid = |_: &Checksum| shared.compact_revision() == compact_revision;
+    let is_valid = |_: &Checksum| shared.read(State::compact_revision) == compact_revision;
     Ok(hashed.filter(is_valid).map(|hashed| {
         let hash = if is_saved { hashed.followed_by(saved.events) } else { hashed }.crc;
         HashKv { hash, compact_revision: hashed_after, hash_revision: at, revision }

@@ -10,6 +10,7 @@ use actors::{
     LeaderRequest, LeaderResult, MemberDescription, Peer, PeerError, PeerFuture, Prepare, PrepareReply,
     Progress, ReplicationReceiver, ReplicationSender, SnapshotReceiver, SnapshotSender, Term,
 };
+use model::Revision;
 use proto::peer as pb;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -32,6 +33,8 @@ const UNARY_REQUESTS_MAX: usize = 64;
 /// Minimal interval between two acknowledgements to the leader. Nothing waits for them, and each costs both
 /// members about as much as a batch. They only tell the leader how far the followers are.
 const ACKNOWLEDGEMENT_INTERVAL: Duration = Duration::from_millis(20);
+/// Limit for a hash, for which the member reads its whole log.
+const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A member that is reached over gRPC.
 ///
@@ -83,6 +86,16 @@ impl RemotePeer {
     /// restarts itself.
     pub async fn reported_entry(&self) -> Result<u64, PeerError> {
         self.request_description().await.map(|response| response.stored_entry_of_sender)
+    }
+
+    /// The hash of the peer's copy of the log up to a revision.
+    pub async fn hash(&self, revision: Revision) -> Result<pb::HashResponse, PeerError> {
+        let mut client = self.connection.client().await?;
+        let handshake = Some(self.connection.handshake.to_message());
+        let pending = client.hash(pb::HashRequest { handshake, revision: revision.0 });
+        let response = tokio::time::timeout(HASH_TIMEOUT, pending).await;
+        let response = response.map_err(|_| PeerError::Lost("the request timed out".into()))?;
+        Ok(response.map_err(|status| from_status(&status))?.into_inner())
     }
 
     fn request_description(&self) -> PeerFuture<Result<pb::DescribeResponse, PeerError>> {

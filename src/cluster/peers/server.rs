@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use actors::{
     INLINE_KEYS_MAX, LeaderReply, LeaderResult, MemberDescription, Peer, PeerError, PeerFuture, Prepare,
-    PrepareReply, ReplicationMessage, ReplicationReceiver, RequestError, SnapshotReceiver, Term,
+    PrepareReply, ReplicationMessage, ReplicationReceiver, RequestError, SnapshotReceiver, Store, Term,
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -17,7 +17,7 @@ use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use journal::Identity;
-use model::Value;
+use model::{Revision, Value};
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::peer as pb;
@@ -58,6 +58,8 @@ pub struct PeerService {
     shutdown: CancellationToken,
     /// By member ID, the last entry of the Raft log that the disk of a peer had.
     stored_entries: Arc<Mutex<HashMap<u64, u64>>>,
+    /// Computes hashes, which no pipeline asks for.
+    store: Option<Store>,
 }
 
 impl PeerService {
@@ -69,7 +71,13 @@ impl PeerService {
         timeouts: PeerTimeouts,
         shutdown: CancellationToken,
     ) -> Self {
-        Self { member, identity, timeouts, shutdown, stored_entries: Arc::default() }
+        Self { member, identity, timeouts, shutdown, stored_entries: Arc::default(), store: None }
+    }
+
+    /// Also serves the hashes of this store.
+    #[must_use]
+    pub fn hashing(self, store: Store) -> Self {
+        Self { store: Some(store), ..self }
     }
 
     /// Serves one connection until the peer closes it or stops responding, or until this member has stopped.
@@ -204,6 +212,15 @@ impl peer_server::Peer for PeerService {
         let member = self.member.describe().await.map_err(to_status)?;
         let description = description_to_wire(MemberDescription { protocol: PROTOCOL, ..member });
         Ok(Response::new(pb::DescribeResponse { stored_entry_of_sender, ..description }))
+    }
+
+    async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+        let request = request.into_inner();
+        self.accept(request.handshake, AllowedSenders::Members)?;
+        let store = self.store.as_ref().ok_or_else(|| Status::unimplemented("no hashes"))?;
+        let hashed = store.hash_own_copy(Revision(request.revision)).await;
+        let hashed = hashed.map_err(|error| to_status(PeerError::NotReady(error.to_string())))?;
+        Ok(Response::new(pb::HashResponse { hash: hashed.hash, compact_revision: hashed.compact_revision.0 }))
     }
 }
 

@@ -77,6 +77,10 @@ impl peer_server::Peer for OtherRelease {
     ) -> Result<Response<pb::DescribeResponse>, Status> {
         Ok(Response::new(pb::DescribeResponse::default()))
     }
+
+    async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+        Err(Status::unimplemented("no hashes"))
+    }
 }
 
 fn other_release() -> RemotePeer {
