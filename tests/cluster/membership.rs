@@ -234,6 +234,8 @@ async fn a_new_cluster_survives_the_loss_of_its_leader() {
         if connected == "1" { Ok(()) } else { Err(format!("not connected: {connected}")) }
     })
     .await;
+    let known = active.replace("active_peers", "known_peers");
+    assert_eq!(cluster.metric(other, &known).await.as_deref(), Ok("1"));
     let before = cluster.metric(other, &failures).await;
     cluster.nodes[leader].kill();
     eventually(|| async { put(&mut cluster.client(other).await, "after", "x").await }).await;

@@ -17,7 +17,7 @@ func TestMetrics(t *testing.T) { runSection(t, metricsScripts) }
 // metrics of connections between members and etcd_debugging_mvcc_put_total, which was removed.
 var dashboardMetrics = strings.Fields(`
 	etcd_server_has_leader etcd_server_leader_changes_seen_total etcd_server_is_leader etcd_server_is_learner
-	etcd_server_id etcd_server_version etcd_cluster_version
+	etcd_server_id etcd_server_version etcd_cluster_version etcd_server_snapshot_apply_in_progress_total
 	etcd_server_proposals_failed_total etcd_server_proposals_pending etcd_server_proposals_committed_total
 	etcd_server_proposals_applied_total etcd_server_slow_apply_total etcd_server_slow_read_indexes_total
 	etcd_server_read_indexes_failed_total etcd_server_heartbeat_send_failures_total

@@ -376,6 +376,7 @@ impl Leadership {
             }
             ReplicationMessage::TooFarBehind => {
                 self.progress = Progress::default();
+                let _loading = Arc::clone(&self.meter.snapshot_loads);
                 self.loader.load_snapshot(peer).await?;
             }
             ReplicationMessage::Batch { sequence, effects, lease_clock_ms, op_counts } => {
@@ -430,6 +431,8 @@ pub(crate) struct LeadershipMeter {
     leader: AtomicU64,
     term: AtomicI64,
     leader_changes: AtomicU64,
+    /// Has a clone while a snapshot is loaded. Unlike a flag, that also ends when the load is cancelled.
+    snapshot_loads: Arc<()>,
 }
 
 impl LeadershipMeter {
@@ -463,6 +466,7 @@ impl LeadershipMeter {
             leader: self.leader.load(Relaxed),
             term: self.term.load(Relaxed),
             leader_changes: self.leader_changes.load(Relaxed),
+            loads_snapshot: Arc::strong_count(&self.snapshot_loads) > 1,
         }
     }
 }
@@ -480,6 +484,8 @@ pub struct LeadershipReport {
     pub term: i64,
     /// Changes of the leader seen by this member.
     pub leader_changes: u64,
+    /// Whether this follower replaces its state by a snapshot now.
+    pub loads_snapshot: bool,
 }
 
 impl LeadershipReport {

@@ -1,7 +1,8 @@
 //! Metrics of etcd, with the names and help texts that dashboards and alerts expect.
 //!
 //! Metrics of parts that Taffrail does not have, such as bbolt, Go's runtime and the gRPC proxy, are missing: an alert on a
-//! missing metric stays silent, but one on an invented value would mislead.
+//! missing metric stays silent, but one on an invented value would mislead. So are `etcd_disk_wal_write_duration_seconds`,
+//! because a write is timed together with its sync, and `etcd_snap_fsync_duration_seconds`, which Dqlite does not report.
 //!
 //! The alerts of etcd's own collection (`contrib/mixin`) work with them: those for a missing leader, frequent
 //! changes of the leader, failed proposals, slow syncs of the disk, a database near its quota, and members that
@@ -144,6 +145,11 @@ fn write_leadership(page: &mut Exposition, store: &Store, report: &PipelineRepor
         "etcd_server_leader_changes_seen_total",
         "The number of leader changes seen.",
         report.cluster.as_ref().map_or(1, |cluster| cluster.leadership.leader_changes),
+    );
+    page.gauge(
+        "etcd_server_snapshot_apply_in_progress_total",
+        "1 if the server is applying the incoming snapshot. 0 if none.",
+        u64::from(report.cluster.as_ref().is_some_and(|cluster| cluster.leadership.loads_snapshot)),
     );
 }
 
