@@ -4,7 +4,8 @@
 //! Rows are found only by position, so the log needs no secondary index; the index of keys is in memory. `value` is
 //! the last column, so that reading the others never touches the overflow pages of a large value.
 //!
-//! Every row has a checksum, because SQLite does not notice a changed byte in the content of a page.
+//! Every row of `log` has a checksum, because SQLite does not notice a changed byte in the content of a page. A file on
+//! SQLite has one more column, with a checksum of the other tables: see [`check_state`].
 //!
 //! `position` is an `INTEGER PRIMARY KEY` and therefore SQLite's row ID: the table itself is sorted by it, and appends
 //! fill its last page. etcd's counterpart is the pair of main and sub revision in bbolt.
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use model::{Alarm, AlarmMember, Auth, Event, Lease, LeaseId, Position, Revision, Version};
-use rusqlite::{Connection, Error, OptionalExtension as _, Result, Row, ffi, params};
+use rusqlite::{Connection, Error, OptionalExtension as _, Result, Row, Transaction, ffi, params};
 
 use crate::log::PageBudget;
 use crate::snapshot::Content;
@@ -28,8 +29,7 @@ pub(crate) const APPLICATION_ID: i32 = 0x5466_726c;
 /// time.
 pub(crate) const PAGE_SIZE: u32 = 8192;
 
-/// Migration n upgrades a log from schema version n to n + 1. Released migrations never change: a new schema version
-/// is one more migration.
+/// The tables of schema version 1.
 ///
 /// - `log` has a row for each version of a key. `revision` is etcd's mod revision. Version 0 marks a delete. `checksum`
 ///   is that of [`checksum`].
@@ -39,7 +39,7 @@ pub(crate) const PAGE_SIZE: u32 = 8192;
 ///   all users and roles. A table of their own would take a page more in a database that has none.
 ///
 /// The tables are `STRICT`: SQLite by default stores values of any type in any column, and only a reader would notice.
-pub(crate) const MIGRATIONS: &[&str] = &["CREATE TABLE log (
+pub(crate) const TABLES: &str = "CREATE TABLE log (
         position INTEGER PRIMARY KEY,
         revision INTEGER NOT NULL,
         create_revision INTEGER NOT NULL,
@@ -69,9 +69,16 @@ pub(crate) const MIGRATIONS: &[&str] = &["CREATE TABLE log (
         auth_checksum INTEGER,
         auth BLOB
      ) STRICT;
-     INSERT INTO meta VALUES (1, -1, 1, 0, 0, 0, NULL, NULL);"];
+     INSERT INTO meta VALUES (1, -1, 1, 0, 0, 0, NULL, NULL);";
 
-/// The newest schema version that this release supports.
+/// Migration n upgrades a file on SQLite from schema version n to n + 1. Released migrations never change: a new schema
+/// version is one more migration. A log on Dqlite has its own migrations and versions.
+pub(crate) const MIGRATIONS: &[&str] = &[TABLES, "ALTER TABLE meta ADD COLUMN checksum INTEGER"];
+
+/// The first schema version with `meta.checksum`.
+const STATE_CHECKSUM_SINCE: i64 = 2;
+
+/// The newest schema version of a file that this release supports.
 pub(crate) const SCHEMA_VERSION: u32 = MIGRATIONS.len() as u32;
 
 /// Creates the tables in an empty database file.
@@ -81,8 +88,55 @@ pub(crate) fn create_tables(connection: &Connection) -> Result<()> {
     connection.pragma_update(None, "page_size", PAGE_SIZE)?;
     connection.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
     connection.pragma_update(None, "application_id", APPLICATION_ID)?;
-    migrate(connection, MIGRATIONS)?;
-    assign_identity(connection)
+    change_state(connection, || migrate(connection, MIGRATIONS).and_then(|()| assign_identity(connection)))
+}
+
+/// Checks the tables `lease`, `alarm` and `meta` of a file. The caller reads in a transaction.
+///
+/// They are only read as a whole, so they have one checksum, which also shows a missing row.
+pub(crate) fn check_state(log: &Connection) -> Result<()> {
+    if schema_version(log)? < STATE_CHECKSUM_SINCE {
+        return Ok(());
+    }
+    // With a damaged B-tree, a scan may return the right rows, and the next write change the wrong ones.
+    for table in ["lease", "alarm", "meta"] {
+        if log.query_row(&format!("PRAGMA quick_check({table})"), (), |row| row.get::<_, String>(0))? != "ok"
+        {
+            return Err(corrupt(format!("a page of the table {table} is damaged")));
+        }
+    }
+    match log.query_row("SELECT checksum IS ? FROM meta", [state_checksum(log)?], |row| row.get(0))? {
+        true => Ok(()),
+        false => Err(corrupt("the checksum of the tables lease, alarm and meta is wrong".to_owned())),
+    }
+}
+
+/// Runs `change` and updates the checksum of [`check_state`], in the open transaction or in a new one. Every write of these
+/// tables in a file must use it. Checks them first, so that damage never gets a valid checksum.
+pub(crate) fn change_state<T>(log: &Connection, change: impl FnOnce() -> Result<T>) -> Result<()> {
+    let transaction = log.is_autocommit().then(|| log.unchecked_transaction()).transpose()?;
+    check_state(log)?;
+    change()?;
+    if schema_version(log)? >= STATE_CHECKSUM_SINCE {
+        log.execute("UPDATE meta SET checksum = ?", [state_checksum(log)?])?;
+    }
+    transaction.map_or(Ok(()), Transaction::commit)
+}
+
+/// The CRC-32C of the tables `lease`, `alarm` and `meta`. Users and roles count with their own checksum and their length.
+fn state_checksum(log: &Connection) -> Result<u32> {
+    let meta = "SELECT compact_revision, newest_revision, cluster_id, member_id, wal_offset,
+        coalesce(auth_checksum, -1), coalesce(length(auth), -1) FROM meta";
+    let leases = leases(log)?;
+    let columns = log.query_row(meta, (), integers::<7>)?.into_iter();
+    let columns = columns.chain(leases.iter().flat_map(lease_columns));
+    let columns = columns.chain(alarms(log)?.into_iter().flat_map(alarm_columns));
+    Ok(crc32c::crc32c(columns.map(i64::to_le_bytes).collect::<Vec<_>>().as_flattened()))
+}
+
+/// The error for damage that SQLite does not report as one.
+fn corrupt(text: String) -> Error {
+    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CORRUPT), Some(text))
 }
 
 /// Gives the log a new random cluster ID and member ID.
@@ -94,7 +148,7 @@ pub(crate) fn assign_identity(connection: &Connection) -> Result<()> {
 /// Gives a new log these IDs.
 pub(crate) fn set_identity(log: &Connection, identity: Identity) -> Result<()> {
     let ids = [identity.cluster_id, identity.member_id].map(u64::cast_signed);
-    log.execute("UPDATE meta SET cluster_id = ?, member_id = ?", ids).map(drop)
+    change_state(log, || log.execute("UPDATE meta SET cluster_id = ?, member_id = ?", ids))
 }
 
 /// The cluster ID and member ID of the log.
@@ -103,19 +157,18 @@ pub(crate) fn identity(log: &Connection) -> Result<Identity> {
     Ok(Identity { cluster_id: cluster_id.cast_unsigned(), member_id: member_id.cast_unsigned() })
 }
 
-/// Runs the migrations that the log lacks, all or none of them. The schema version is in the header of the file, which
-/// the same transaction changes.
+/// Runs the migrations that the log lacks, within [`change_state`]. The schema version is in the header of the file,
+/// which the same transaction changes.
 pub(crate) fn migrate(connection: &Connection, migrations: &[&str]) -> Result<()> {
-    let transaction = connection.unchecked_transaction()?;
-    let version = schema_version(&transaction)?;
+    let version = schema_version(connection)?;
     let missing = usize::try_from(version).ok().and_then(|version| migrations.get(version..));
     for migration in missing.unwrap_or_default() {
-        transaction.execute_batch(migration)?;
+        connection.execute_batch(migration)?;
     }
     if missing.is_some_and(|missing| !missing.is_empty()) {
-        transaction.pragma_update(None, "user_version", migrations.len() as i64)?;
+        connection.pragma_update(None, "user_version", migrations.len() as i64)?;
     }
-    transaction.commit()
+    Ok(())
 }
 
 /// The schema version of a log; zero for an empty database.
@@ -214,7 +267,7 @@ fn checked_event(row: &Row<'_>, version: Version) -> Result<Event> {
         true => Ok(event),
         false => {
             let text = format!("the checksum of the row at position {} is wrong", event.version.position.0);
-            Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CORRUPT), Some(text)))
+            Err(corrupt(text))
         }
     }
 }
@@ -249,7 +302,6 @@ pub(crate) fn alarms(log: &Connection) -> Result<Vec<AlarmMember>> {
 pub(crate) fn auth(log: &Connection) -> Result<Arc<Auth>> {
     let mut select = log.prepare_cached(SELECT_AUTH)?;
     let row = select.query_row((), |row| Ok((row.get(0)?, blob(row, 1)?))).optional()?;
-    let corrupt = |text| Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CORRUPT), Some(text));
     auth_of_row(row).map_err(corrupt)
 }
 
@@ -397,10 +449,21 @@ mod tests {
         migrate(&connection, &TWO[..1]).unwrap();
         let broken =
             [TWO[0], "ALTER TABLE a ADD COLUMN more INTEGER NOT NULL DEFAULT 3; CREATE TABLE a (b ANY);"];
-        assert!(migrate(&connection, &broken).is_err());
+        assert!(change_state(&connection, || migrate(&connection, &broken)).is_err());
         assert_eq!(schema_version(&connection).unwrap(), 1);
         migrate(&connection, TWO).unwrap();
         assert_eq!(more(&connection), 73);
+    }
+
+    #[test]
+    fn a_change_does_not_hide_damage() {
+        let log = Connection::open_in_memory().unwrap();
+        create_tables(&log).unwrap();
+        change_state(&log, || log.execute(STORE_AUTH, params![1, b"users"])).unwrap();
+        check_state(&log).unwrap();
+        log.execute("UPDATE meta SET auth = NULL", ()).unwrap();
+        assert!(change_state(&log, || assign_identity(&log)).is_err());
+        assert!(check_state(&log).is_err());
     }
 
     #[test]

@@ -142,7 +142,9 @@ fn repeats_an_interrupted_creation() {
 
 #[test]
 fn read_and_verify_report_damage() {
-    let home = filled();
+    // A restore stores all rows in the database.
+    let home = TempDir::new().unwrap();
+    journal::restore(filled().path(), home.path(), journal::RestoreOptions::default()).unwrap();
     let mut bytes = std::fs::read(database(&home)).unwrap();
     let page = bytes.len() / 2 / 8192 * 8192;
     bytes[page..page + 8192].fill(0xa5);

@@ -306,6 +306,8 @@ fn verify_reports_each_problem_with_its_position() {
     for (sql, expected) in cases {
         let fixture = fixture();
         let database = database(&fixture);
+        // Without their checksum, wrong leases look like a defect of the server and not like damage.
+        tamper(&database, "ALTER TABLE meta DROP COLUMN checksum; PRAGMA user_version = 1");
         tamper(&database, sql);
         let found = verify(&database).unwrap();
         let problems: Vec<_> = found.problems.iter().map(ToString::to_string).collect();

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use common::{created, deleted, keys, lease, raised, replayed, updated};
-use journal::{Journal, OpenError, SqliteJournal, SqliteOptions, verify};
+use journal::{Journal, OpenError, ReadError, RestoreOptions, SqliteJournal, SqliteOptions, restore, verify};
 use model::{Alarm, Effect, LeaseId, Position, Revision};
+use rusqlite::Connection;
 use tempfile::TempDir;
 
 /// The size of a page of the database.
@@ -181,6 +182,76 @@ fn a_wrong_bit_is_found() {
         }
     }
     assert!(found > 100, "{found}");
+}
+
+/// A data directory whose database has leases, an alarm and a compact revision.
+fn stored_state() -> TempDir {
+    let (source, home) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let (mut journal, _) = SqliteJournal::open(source.path(), SqliteOptions::default()).unwrap();
+    journal.append(&batches()[..5].concat()).unwrap();
+    journal.append(&[Effect::LeaseGranted(lease(1 << 40, 3600, 1 << 41))]).unwrap();
+    drop(journal);
+    restore(source.path(), home.path(), RestoreOptions::default()).unwrap();
+    open(home.path()).unwrap();
+    home
+}
+
+#[test]
+fn a_wrong_bit_in_leases_alarms_or_meta_is_found() {
+    let home = stored_state();
+    let read = || {
+        let (_journal, reader) = SqliteJournal::open(home.path(), SqliteOptions::default())?;
+        let mut effects = Vec::new();
+        let is_complete = reader.replay(&mut |effect| effects.push(effect)).is_ok();
+        Ok::<_, OpenError>((reader.identity(), effects, is_complete))
+    };
+    let file = home.path().join("taffrail.db");
+    let (expected, content) = (read().unwrap(), fs::read(&file).unwrap());
+    let pages = ["lease", "alarm", "meta"].map(|table| {
+        let select = "SELECT rootpage - 1 FROM sqlite_schema WHERE name = ?";
+        let page: u32 =
+            Connection::open(&file).unwrap().query_row(select, [table], |row| row.get(0)).unwrap();
+        page as usize * PAGE..(page as usize + 1) * PAGE
+    });
+    let mut missed = Vec::new();
+    for at in pages.into_iter().flatten().filter(|at| content[*at] != 0) {
+        for bit in 0..8 {
+            let mut changed = content.clone();
+            changed[at] ^= 1 << bit;
+            fs::write(&file, changed).unwrap();
+            let is_safe = match read() {
+                Err(error) => error.to_string().contains("taffrail.db") && verify(home.path()).is_err(),
+                Ok(found) => found == expected,
+            };
+            missed.extend((!is_safe).then_some((at, bit)));
+        }
+    }
+    assert!(missed.is_empty(), "{} wrong bits: {missed:?}", missed.len());
+}
+
+#[test]
+fn a_lease_that_is_damaged_after_the_start_is_found() {
+    let home = stored_state();
+    let (_journal, reader) = SqliteJournal::open(home.path(), SqliteOptions::default()).unwrap();
+    Connection::open(home.path().join("taffrail.db"))
+        .unwrap()
+        .execute("UPDATE lease SET ttl = 61", ())
+        .unwrap();
+    assert!(matches!(reader.replay(&mut drop), Err(ReadError::Corrupt(_))));
+    assert!(matches!(reader.snapshot(), Err(ReadError::Corrupt(_))));
+}
+
+#[test]
+fn a_database_of_schema_version_1_gets_its_checksum() {
+    let (home, restored) = (stored_state(), TempDir::new().unwrap());
+    let expected = open(home.path()).unwrap();
+    let tamper = |sql| Connection::open(home.path().join("taffrail.db")).unwrap().execute_batch(sql).unwrap();
+    tamper("ALTER TABLE meta DROP COLUMN checksum; PRAGMA user_version = 1");
+    assert!(verify(home.path()).unwrap().is_consistent());
+    assert_eq!(restore(home.path(), restored.path(), RestoreOptions::default()).unwrap().leases, 2);
+    assert_eq!(open(home.path()).unwrap(), expected);
+    tamper("DELETE FROM alarm");
+    assert!(matches!(open(home.path()), Err(OpenError::Corrupt { .. })));
 }
 
 #[test]

@@ -81,7 +81,7 @@ pub struct SnapshotOptions {
     pub trailing: u32,
     /// Whether fewer entries are kept if they are larger than the snapshot.
     pub strategy: TrailingStrategy,
-    /// Whether snapshots are compressed with LZ4.
+    /// Whether snapshots are compressed with LZ4. Only then do they have a checksum.
     pub compressed: bool,
 }
 

@@ -9,17 +9,25 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use dqlite::client::Client;
 
 use super::client::{QueryError, integers};
-use crate::tables::{APPLICATION_ID, MIGRATIONS, SCHEMA_VERSION};
+use crate::tables::{APPLICATION_ID, TABLES};
 use crate::{AppendError, SchemaVersions};
 
 /// Stands in for the migration of the next release, to test rolling upgrades.
 const NEXT_MIGRATION: &str = "CREATE TABLE rehearsal (id INTEGER PRIMARY KEY) STRICT;";
 
-/// What each migration adds to the tables of a log on SQLite.
+/// Migration n, in parts, upgrades the log from schema version n to n + 1. Released migrations never change.
+///
+/// There is no `meta.checksum` as on SQLite: the database is in memory, and Raft's segments and snapshots have checksums.
+const MIGRATIONS: &[&[&str]] = &[&[TABLES, CLUSTER_TABLES]];
+
+/// The newest schema version that this release supports.
+const SCHEMA_VERSION: u32 = MIGRATIONS.len() as u32;
+
+/// The tables that a log on SQLite does not have.
 ///
 /// `fence.term` is the term that may append. `fence.lease_clock_ms` is the time of the lease clock when leases were
 /// last stored. `member` has a row for each member that has started; its URLs are separated by commas.
-const DQLITE_MIGRATIONS: [&str; MIGRATIONS.len()] = ["CREATE TABLE fence (
+const CLUSTER_TABLES: &str = "CREATE TABLE fence (
         id INTEGER PRIMARY KEY CHECK (id = 1),
         term INTEGER NOT NULL,
         lease_clock_ms INTEGER NOT NULL
@@ -29,7 +37,7 @@ const DQLITE_MIGRATIONS: [&str; MIGRATIONS.len()] = ["CREATE TABLE fence (
         id INTEGER PRIMARY KEY,
         name TEXT NOT NULL,
         client_urls TEXT NOT NULL
-     ) STRICT;"];
+     ) STRICT;";
 
 /// Decides which schema version the log gets. Clones share what they have observed.
 ///
@@ -149,10 +157,7 @@ pub(super) async fn migrate(
 /// The SQL that migrates the log from this version to the next one.
 fn migration(from: u32) -> String {
     let from = usize::try_from(from).unwrap_or(usize::MAX);
-    match (MIGRATIONS.get(from), DQLITE_MIGRATIONS.get(from)) {
-        (Some(common), Some(addition)) => [*common, *addition].concat(),
-        _ => NEXT_MIGRATION.to_owned(),
-    }
+    MIGRATIONS.get(from).map_or_else(|| NEXT_MIGRATION.to_owned(), |parts| parts.concat())
 }
 
 /// Runs a query that returns one row of integers, without preparing it.

@@ -23,7 +23,8 @@ use super::errors::is_failed_sync;
 use super::wal_index::{Transfer, TransferredState, WalIndex, read_rows};
 use crate::ReadError;
 use crate::tables::{
-    CLEAR_ALARM, PAGE_SIZE, RAISE_ALARM, STORE_AUTH, alarm_columns, auth_columns, insert_event, lease_columns,
+    CLEAR_ALARM, PAGE_SIZE, RAISE_ALARM, STORE_AUTH, alarm_columns, auth_columns, change_state, check_state,
+    insert_event, lease_columns,
 };
 
 /// Bytes of rows in one transaction.
@@ -193,7 +194,7 @@ impl Checkpointer {
             drop(delete);
             events.iter().try_for_each(|event| insert_event(&transaction, event))?;
             if let Some(state) = &transfer.state {
-                store_state(&transaction, state)?;
+                change_state(database, || store_state(database, state))?;
             }
             transaction.commit()
         })
@@ -222,6 +223,7 @@ impl Checkpointer {
     }
 
     fn snapshot(&self) -> Result<SnapshotState, ReadError> {
+        check_state(&self.database)?;
         let index = self.index.read().clone();
         let (leases, alarms) = (index.leases(&self.database)?, index.alarms(&self.database)?);
         let auth = index.auth(&self.database)?;
@@ -272,7 +274,7 @@ pub(super) fn complete(copy: Connection, index: WalIndex) -> Result<(), ReadErro
 
 /// Records that a copy of the database needs no write-ahead log.
 fn mark_complete(copy: &Connection) -> rusqlite::Result<()> {
-    execute(copy, "UPDATE meta SET wal_offset = 0", ())
+    change_state(copy, || execute(copy, "UPDATE meta SET wal_offset = 0", ()))
 }
 
 fn execute(database: &Connection, sql: &str, values: impl Params) -> rusqlite::Result<()> {

@@ -11,8 +11,8 @@ use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Result};
 use super::errors::open_error;
 use super::recovery::wal_directory;
 use crate::tables::{
-    APPLICATION_ID, MIGRATIONS, PAGE_SIZE, SCHEMA_VERSION, create_tables, migrate, schema_version,
-    set_identity,
+    APPLICATION_ID, MIGRATIONS, PAGE_SIZE, SCHEMA_VERSION, change_state, check_state, create_tables, migrate,
+    schema_version, set_identity,
 };
 use crate::{Identity, OpenError};
 use files::{is_sync_enabled, make_directory, sync_all, sync_directory};
@@ -145,7 +145,6 @@ pub(super) fn open_and_migrate(path: &Path) -> Result<Connection, OpenError> {
     check_header(path)?;
     let connection = open_writer(path).map_err(|error| open_error(path, error))?;
     migrate_file(&connection, path)?;
-    check_tables(&connection, path)?;
     Ok(connection)
 }
 
@@ -224,13 +223,19 @@ pub(super) fn check_schema_version(connection: &Connection, path: &Path) -> Resu
     }
 }
 
-/// Brings the file to the newest schema version.
+/// Checks the file, and brings it to the newest schema version.
 pub(super) fn migrate_file(connection: &Connection, path: &Path) -> Result<(), OpenError> {
     check_schema_version(connection, path)?;
-    migrate(connection, MIGRATIONS).map_err(|error| open_error(path, error))
+    check_tables(connection, path)?;
+    let sqlite_error = |error| open_error(path, error);
+    if schema_version(connection).map_err(sqlite_error)? < SCHEMA_VERSION.into() {
+        change_state(connection, || migrate(connection, MIGRATIONS)).map_err(sqlite_error)?;
+    }
+    Ok(())
 }
 
-/// Compares the tables with those of the file's schema version, and reads the first and last row of the log.
+/// Compares the tables with those of the file's schema version, checks leases, alarms and `meta`, and reads the first
+/// and last row of the log.
 ///
 /// The cost does not depend on the size of the log. `taffrail verify` checks everything.
 pub(super) fn check_tables(connection: &Connection, path: &Path) -> Result<(), OpenError> {
@@ -253,6 +258,7 @@ pub(super) fn check_tables(connection: &Connection, path: &Path) -> Result<(), O
     if connection.query_row(meta, (), |_| Ok(())).optional().map_err(sqlite_error)?.is_none() {
         return Err(OpenError::corrupt(path, "it has no cluster ID and member ID"));
     }
+    connection.unchecked_transaction().and_then(|log| check_state(&log)).map_err(sqlite_error)?;
     // Two subqueries, because SQLite uses the primary key for a single min() or max() only.
     let ends = "SELECT (SELECT min(position) FROM log), (SELECT max(position) FROM log)";
     connection.query_row(ends, (), |_| Ok(())).map_err(sqlite_error)
@@ -273,6 +279,6 @@ mod tests {
         let connection = Connection::open_in_memory().unwrap();
         connection.pragma_update(None, "user_version", SCHEMA_VERSION + 1).unwrap();
         let error = migrate_file(&connection, Path::new("x")).unwrap_err();
-        assert!(matches!(error, OpenError::NewerSchema { found: 2, known: 1, .. }), "{error}");
+        assert!(matches!(error, OpenError::NewerSchema { found: 3, known: 2, .. }), "{error}");
     }
 }

@@ -79,7 +79,8 @@ impl SqliteJournal {
         if index.checkpoint == 0 {
             create_wal(data_dir, identity.member_id, options.segment)?;
             let refer = "UPDATE meta SET wal_offset = ?1";
-            database.execute(refer, [FIRST_OFFSET.cast_signed()]).map_err(sqlite_error)?;
+            tables::change_state(&database, || database.execute(refer, [FIRST_OFFSET.cast_signed()]))
+                .map_err(sqlite_error)?;
             index = WalIndex::new(&database).map_err(sqlite_error)?;
         }
         let read = read_wal(data_dir, identity.member_id, &mut index)?;

@@ -123,6 +123,7 @@ impl Reader for SqliteReader {
     fn replay(&self, sink: &mut dyn FnMut(Effect)) -> Result<(), ReadError> {
         let index = self.index.read();
         self.in_database(|database| {
+            tables::check_state(database)?;
             if index.compact_revision != Revision::NEVER_COMPACTED {
                 sink(Effect::Compacted(index.compact_revision));
             }

@@ -19,7 +19,7 @@ use super::verify::{Verification, verify_copy};
 use super::wal_index::TransferredState;
 use crate::snapshot::SnapshotFile;
 use crate::source::Source;
-use crate::tables::{assign_identity, create_tables, insert_event};
+use crate::tables::{assign_identity, change_state, create_tables, insert_event};
 use crate::{OpenError, RestoreError};
 
 /// The file that is restored, until it is complete. The server recognizes an incomplete restore by the beginning of the name
@@ -196,12 +196,13 @@ fn store(source: &dyn Source, scratch: &Path, to: &Path) -> Result<(), OpenError
         newest_revision: read.newest_revision,
         checkpoint: 0,
     };
-    store_state(&database, &state).and_then(|()| database.execute_batch("COMMIT")).map_err(sqlite_error)
+    change_state(&database, || store_state(&database, &state)).map_err(sqlite_error)?;
+    database.execute_batch("COMMIT").map_err(sqlite_error)
 }
 
 /// Compacts the log at its newest revision.
 fn drop_history(log: &Connection) -> Result<()> {
-    log.execute("UPDATE meta SET compact_revision = newest_revision", ())?;
+    change_state(log, || log.execute("UPDATE meta SET compact_revision = newest_revision", ()))?;
     purge(log)
 }
 
@@ -255,18 +256,19 @@ impl Changes {
 fn apply_changes(path: &Path, changes: Changes) -> Result<()> {
     let connection = Connection::open(path)?;
     connection.pragma_update(None, "trusted_schema", "OFF")?;
-    let transaction = connection.unchecked_transaction()?;
-    renew_identity(&transaction)?;
-    if let Some(Revision(revision)) = changes.truncate_to {
-        transaction.execute("DELETE FROM log WHERE revision > ?1", [revision])?;
-        recreate_leases(&transaction)?;
-    }
-    if let Some(Revision(revision)) = changes.compacted {
-        let compact = "UPDATE meta SET compact_revision = ?1, newest_revision = ?1";
-        transaction.execute(compact, [revision])?;
-        purge(&transaction)?;
-    }
-    transaction.commit()?;
+    change_state(&connection, || {
+        renew_identity(&connection)?;
+        if let Some(Revision(revision)) = changes.truncate_to {
+            connection.execute("DELETE FROM log WHERE revision > ?1", [revision])?;
+            recreate_leases(&connection)?;
+        }
+        if let Some(Revision(revision)) = changes.compacted {
+            let compact = "UPDATE meta SET compact_revision = ?1, newest_revision = ?1";
+            connection.execute(compact, [revision])?;
+            purge(&connection)?;
+        }
+        Ok(())
+    })?;
     // SQLite takes a number of more than 31 bits as "all pages".
     vacuum(&connection, u32::MAX)?;
     connection.close().map_err(|(_, error)| error)

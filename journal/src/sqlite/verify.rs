@@ -82,7 +82,8 @@ impl Verification {
 /// with the number of keys.
 ///
 /// # Errors
-/// The files are not a log, or the write-ahead log is damaged. A server cannot start with them either.
+/// The files are not a log, or the write-ahead log, leases, alarms or `meta` are damaged. A server cannot start with them
+/// either.
 pub fn verify(path: &Path) -> Result<Verification, OpenError> {
     if path.is_dir() {
         let file = path.join(DATABASE_FILE);
