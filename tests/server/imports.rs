@@ -256,7 +256,7 @@ async fn imports_kine_with_all_revisions() {
 /// Also the writes that were only in the write-ahead log of a killed etcd.
 #[tokio::test]
 async fn imports_etcd_with_all_revisions() {
-    for name in ["etcd-3.5.36-killed", "etcd-3.7.3-clean", "etcd-3.7.3-killed"] {
+    for name in ["etcd-3.5.36-clean", "etcd-3.5.36-killed", "etcd-3.7.3-clean", "etcd-3.7.3-killed"] {
         check(name, &["."], true).await;
     }
 }
@@ -383,7 +383,7 @@ fn skips_damaged_pages_of_etcd_on_request() {
 #[cfg(feature = "dqlite")]
 #[tokio::test]
 async fn imports_k8s_dqlite_with_all_revisions() {
-    for name in ["dqlite-1.11.1-clean", "dqlite-1.18.7-killed"] {
+    for name in ["dqlite-1.11.1-clean", "dqlite-1.18.7-clean", "dqlite-1.18.7-killed"] {
         check(name, &["."], false).await;
     }
 }
