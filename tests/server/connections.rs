@@ -1,6 +1,6 @@
 //! Connections: Unix sockets, keepalive enforcement, and clients that reconnect all the time.
 
-use std::io::{Read, Write};
+use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -62,6 +62,24 @@ fn responds_after_the_client_has_closed_its_side() {
         let mut received = String::new();
         stream.read_to_string(&mut received).unwrap();
         assert_eq!(received.matches("HTTP/1.1 200 OK").count(), responses, "{requests}\n{received}");
+    }
+}
+
+/// HTTP/1.1 keeps the connection by default, and HTTP/1.0 on request, as with `ab -k`.
+#[test]
+fn keeps_http_1_connections_alive() {
+    let (server, _directory) = Server::start(&[]);
+    for (version, header) in [("HTTP/1.1", "host: h"), ("HTTP/1.0", "connection: keep-alive")] {
+        let mut stream = BufReader::new(TcpStream::connect(server.address()).unwrap());
+        stream.get_ref().set_read_timeout(Some(TIMEOUT)).unwrap();
+        for _ in 0..3 {
+            write!(stream.get_mut(), "GET /health {version}\r\n{header}\r\n\r\n").unwrap();
+            let mut response = Vec::new();
+            stream.read_until(b'}', &mut response).unwrap();
+            let response = String::from_utf8(response).unwrap();
+            assert!(response.starts_with(&format!("{version} 200 OK")), "{version}: {response}");
+            assert!(version == "HTTP/1.1" || response.contains(header), "{response}");
+        }
     }
 }
 
