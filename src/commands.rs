@@ -321,7 +321,14 @@ impl Source for WithProgress<'_> {
 fn next_commands(source: &Path, data_dir: &Path) -> String {
     let is_below =
         |directory: &str| std::path::absolute(source).is_ok_and(|path| path.starts_with(directory));
-    let serve = format!("  taffrail --data-dir {}", data_dir.display());
+    let server = format!("taffrail --data-dir {}", data_dir.display());
+    // The service can write no other directory.
+    let serve = match data_dir == Path::new("/var/lib/taffrail") {
+        true => {
+            "  # several nodes: configure each one first, as in migrate.md\n  systemctl enable --now taffrail"
+        }
+        false => &format!("  {server}"),
+    };
     if is_below("/var/snap/microk8s") {
         let snap = "/var/snap/microk8s/current";
         format!(
@@ -333,8 +340,9 @@ fn next_commands(source: &Path, data_dir: &Path) -> String {
         let socket = "/var/snap/k8s/common/var/lib/k8s-dqlite/k8s-dqlite.sock";
         // After a reboot, k8s-dqlite would otherwise take the socket back and serve the old data.
         format!(
-            "  snap stop --disable k8s.k8s-dqlite\n{serve} --listen-client-urls unix://{socket}\n  \
-             snap start k8s.kube-apiserver"
+            "  # create taffrail-k8s.service as in migrate-canonical-kubernetes.md; on a single node with\n  \
+             # ExecStart={server} --listen-client-urls unix://{socket}\n  \
+             snap stop --disable k8s.k8s-dqlite\n  systemctl enable --now taffrail-k8s\n  snap start k8s.kube-apiserver"
         )
     } else if is_below("/var/lib/rancher/k3s") {
         // k3s ignores the endpoint as long as it finds the data of its own etcd.
@@ -342,17 +350,18 @@ fn next_commands(source: &Path, data_dir: &Path) -> String {
         let move_etcd = if source.ends_with("state.db") {
             String::new()
         } else {
-            format!("  mv {etcd} {etcd}.imported\n")
+            format!("  # remove cluster-init there, and keep the token\n  mv {etcd} {etcd}.imported\n")
         };
         format!(
-            "{serve}\n{move_etcd}  # add to /etc/rancher/k3s/config.yaml: datastore-endpoint: http://127.0.0.1:2379\n  \
-             systemctl start k3s"
+            "{serve}\n  # add to /etc/rancher/k3s/config.yaml: datastore-endpoint: http://127.0.0.1:2379\n\
+             {move_etcd}  systemctl start k3s"
         )
     } else if is_below("/var/lib/etcd") && Path::new(KUBEADM_PKI).is_dir() {
         // kube-apiserver keeps its flags, and other processes of the machine stay out.
         format!(
-            "{serve} --listen-client-urls https://127.0.0.1:2379 --cert-file {KUBEADM_PKI}/server.crt \
-             --key-file {KUBEADM_PKI}/server.key --client-cert-auth --trusted-ca-file {KUBEADM_PKI}/ca.crt"
+            "  {server} --listen-client-urls https://127.0.0.1:2379 --cert-file {KUBEADM_PKI}/server.crt \
+             --key-file {KUBEADM_PKI}/server.key --client-cert-auth --trusted-ca-file {KUBEADM_PKI}/ca.crt\n  \
+             # then start kube-apiserver, set up the service and edit kubeadm-config, as in kubeadm.md"
         )
     } else {
         format!("{serve}\n  kube-apiserver --etcd-servers=http://127.0.0.1:2379")
@@ -398,8 +407,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_commands_disable_the_old_datastore_as_the_guides_do() {
-        let next = |source: &str| next_commands(Path::new(source), Path::new("data"));
+    fn the_next_commands_are_those_of_the_guides() {
+        let next = |source: &str| next_commands(Path::new(source), Path::new("/var/lib/taffrail"));
         let k3s = include_str!("../deploy/migrate-k3s.md");
         let canonical = include_str!("../deploy/migrate-canonical-kubernetes.md");
         let microk8s = include_str!("../deploy/migrate-microk8s.md");
@@ -409,8 +418,11 @@ mod tests {
             ("/var/snap/microk8s/current/var/kubernetes/backend", microk8s, "no-k8s-dqlite"),
         ] {
             let commands = next(source);
-            let command = commands.lines().find(|line| line.contains(disables));
-            assert!(command.is_some_and(|command| guide.contains(command.trim())), "{commands}");
+            assert!(commands.contains(disables) && commands.contains("systemctl enable"), "{commands}");
+            assert_eq!(commands.contains("remove cluster-init"), guide.contains("remove `cluster-init`"));
+            for command in commands.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+                assert!(guide.contains(command), "{command}");
+            }
         }
         assert!(!next("/var/lib/rancher/k3s/server/db/state.db").contains("mv "));
     }
