@@ -774,5 +774,7 @@ mod tests {
         for heading in ["Member:", "Clustering:", "Security:", "Logging:", "ETCD_DATA_DIR"] {
             assert!(text.contains(heading), "{heading} is missing in:\n{text}");
         }
+        // controller-runtime's envtest looks for such a line.
+        assert!(text.lines().any(|line| line.trim_start().starts_with("--unsafe-no-fsync")), "{text}");
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use etcd_client::{Client, WatchOptions};
+use etcd_client::{Client, UserAddOptions, WatchOptions};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -38,6 +38,7 @@ async fn grows_from_one_to_three_under_load() {
     let mut watch =
         client.watch("/watched", Some(WatchOptions::new().with_prev_key())).await.expect("a watch");
     put(&mut client, "/watched", "before").await.expect("a write");
+    within(client.user_add("alice", "", Some(UserAddOptions::new().with_no_pwd()))).await.expect("a user");
     let load = Load::start(&cluster);
     load.writes(100).await;
 
@@ -79,6 +80,10 @@ async fn grows_from_one_to_three_under_load() {
     cluster.restart(&[0]).await;
     let found = get(&mut cluster.client(0).await, "after").await.expect("a read");
     assert_eq!(found.value.expect("a value").0, "the first");
+    for member in 0..3 {
+        let list = eventually(|| async { within(cluster.client(member).await.user_list()).await }).await;
+        assert_eq!(list.users(), ["alice"]);
+    }
 }
 
 /// As in etcd, the peer port is open although there are no peers, and the log tells who has no valid certificate.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use etcd_client::PutOptions;
+use etcd_client::{DeleteOptions, PutOptions, Txn, TxnOp};
 
 use crate::support::calls::within;
 use crate::support::{Cluster, Plan, eventually, get};
@@ -51,4 +51,34 @@ async fn a_lease_survives_leader_changes_while_kept_alive() {
     .await;
     println!("the other lease expired after {:?}", granted.elapsed());
     assert!(granted.elapsed() >= Duration::from_secs(6), "the lease expired early");
+}
+
+/// Both have more keys than the actors handle on their own threads. The election timeout is long enough for a slow machine.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_delete_and_a_large_lease_keep_the_term() {
+    const KEYS: i64 = 5000;
+    let flags = vec![format!("--max-txn-ops={KEYS}"), "--election-timeout=3000".into()];
+    let mut cluster = Cluster::start(Plan { flags, ..Plan::default() }).await;
+    let follower = cluster.follower().await;
+    let mut client = cluster.client(follower).await;
+    let fill = |lease| {
+        let put = |key| TxnOp::put(format!("k{key}"), "x", Some(PutOptions::new().with_lease(lease)));
+        Txn::new().and_then((0..KEYS).map(put).collect::<Vec<_>>())
+    };
+    let filled = within(client.txn(fill(0))).await.expect("keys");
+    let deleted = within(client.delete("k", Some(DeleteOptions::new().with_prefix()))).await;
+    assert_eq!(deleted.expect("a response").deleted(), KEYS);
+    // The lease may expire before it has its keys.
+    eventually(|| async {
+        let lease = within(client.clone().lease_grant(1, None)).await?.id();
+        within(client.clone().txn(fill(lease))).await
+    })
+    .await;
+    eventually(|| async {
+        let found = get(&mut client.clone(), "k0").await?;
+        found.value.is_none().then_some(()).ok_or_else(|| "the lease still exists".to_owned())
+    })
+    .await;
+    let term = cluster.status(follower).await.expect("a status").raft_term();
+    assert_eq!(term, filled.header().expect("a header").raft_term());
 }

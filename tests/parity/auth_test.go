@@ -197,6 +197,11 @@ var authScripts = []Script{
 		s.enableAuth()
 		s.HTTP("POST", "/v3/kv/range", `{"key":"YQ=="}`)
 		s.HTTP("POST", "/v3/auth/authenticate", `{"name":"reader","password":"wrong"}`)
+		s.as(ctx, "reader", "r")
+		s.HTTP("POST", "/v3/kv/range", `{"key":"YQ=="}`)
+		s.HTTP("POST", "/v3/kv/put", `{"key":"YQ=="}`)
+		s.ctx = metadata.AppendToOutgoingContext(ctx, "token", "nonsense")
+		s.HTTP("POST", "/v3/kv/range", `{"key":"YQ=="}`)
 	}},
 	{Name: "json_web_tokens", Options: withJWT(), Run: func(ctx context.Context, s *Session) {
 		s.enableAuth()
@@ -265,6 +270,18 @@ func (s *Session) useEverything() {
 	_, _ = s.Maintenance.Defragment(s.ctx, &pb.DefragmentRequest{})
 	_, _ = s.Cluster.MemberList(s.ctx, &pb.MemberListRequest{})
 	_, _ = s.Cluster.MemberRemove(s.ctx, &pb.MemberRemoveRequest{ID: 1})
+	_, _ = s.Cluster.MemberUpdate(s.ctx, &pb.MemberUpdateRequest{ID: 1, PeerURLs: []string{"http://127.0.0.1:1"}})
+	_, _ = s.Cluster.MemberPromote(s.ctx, &pb.MemberPromoteRequest{ID: 1})
+	_, _ = s.Maintenance.Status(s.ctx, &pb.StatusRequest{})
+	// For root, the other calls would change the cluster or return the files of one implementation.
+	if _, err := s.Maintenance.Hash(s.ctx, &pb.HashRequest{}); err != nil {
+		_, _ = s.Cluster.MemberAdd(s.ctx, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:1"}})
+		_, _ = s.Maintenance.MoveLeader(s.ctx, &pb.MoveLeaderRequest{TargetID: 1})
+		_, _ = s.Maintenance.Downgrade(s.ctx, &pb.DowngradeRequest{Action: pb.DowngradeRequest_CANCEL})
+		if snapshot, err := s.Maintenance.Snapshot(s.ctx, &pb.SnapshotRequest{}); err == nil {
+			_, _ = snapshot.Recv()
+		}
+	}
 	watch := s.WatchWith(s.ctx)
 	defer watch.Close()
 	watch.Create(&pb.WatchCreateRequest{Key: []byte("a")})

@@ -9,6 +9,8 @@ import (
 	"sort"
 	"strconv"
 	"strings"
+
+	"google.golang.org/grpc/metadata"
 )
 
 // comparedHeaders are the response headers that clients may depend on.
@@ -113,6 +115,8 @@ func (s *Session) newRequest(method, url, body string) (*http.Request, error) {
 	request, err := http.NewRequestWithContext(s.ctx, method, url, strings.NewReader(body))
 	if err == nil {
 		request.Header.Set("Origin", "http://example.com:8080")
+		sent, _ := metadata.FromOutgoingContext(s.ctx)
+		request.Header["Authorization"] = sent.Get("token")
 	}
 	return request, err
 }
