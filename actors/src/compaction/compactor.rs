@@ -282,6 +282,10 @@ async fn compact_automatically(
 
 /// Interval at which the size of the log is measured. In between, the router estimates it.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while the quota has [`AMPLE_SPACE`]. A measurement costs an idle server as much as a write.
+const RARE_MEASURE_INTERVAL: Duration = Duration::from_secs(10);
+/// Free bytes of the quota that clients hardly fill between two rare measurements.
+const AMPLE_SPACE: u64 = 1 << 30;
 /// Consecutive failures before a warning: during an election the size may be unavailable.
 const FAILURES_BEFORE_WARNING: u32 = 15;
 
@@ -312,6 +316,7 @@ impl QuotaMonitor {
                 inherited = self.inherited_alarms(current);
                 clearing = !inherited.is_empty();
             }
+            let mut interval = MEASURE_INTERVAL;
             match self.measure().await {
                 Ok(size) => {
                     failures = 0;
@@ -319,6 +324,11 @@ impl QuotaMonitor {
                     clearing |= self.quota.set_in_use(size.in_use);
                     if clearing && self.quota.may_clear(size.in_use) {
                         clearing = self.clear(&inherited).await.is_err();
+                    }
+                    if self.quota.limit().is_none_or(|limit| size.in_use + AMPLE_SPACE < limit)
+                        && self.shared.read(|state| state.alarms().is_empty())
+                    {
+                        interval = RARE_MEASURE_INTERVAL;
                     }
                 }
                 Err(error) => {
@@ -328,7 +338,7 @@ impl QuotaMonitor {
                     }
                 }
             }
-            sleep(MEASURE_INTERVAL).await;
+            sleep(interval).await;
         }
     }
 

@@ -22,8 +22,11 @@ use crate::write::messages::{Change, CommittedBatch};
 /// mailbox bounded.
 pub(super) const MAX_LAG: i64 = 50_000;
 
-/// Each progress tick serves this share (1/n) of the streams, so that not all clients are woken at once.
-pub(super) const TICK_PARTS: u64 = 16;
+/// The progress interval has this number of slots, so that thousands of clients are not woken at once.
+pub(super) const PROGRESS_SLOTS: u32 = 16;
+/// Streams that share a slot before the next one is used. Each used slot wakes an idle server, and kube-apiserver has about
+/// 70 streams.
+pub(super) const STREAMS_PER_SLOT: usize = 128;
 
 /// etcd's error text for a range that cannot contain a key.
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -52,8 +55,8 @@ pub(super) struct Hub {
     log_compacted: Revision,
     /// Streams with a progress request for a revision that the hub has yet to reach.
     awaiting_progress: Vec<StreamId>,
-    /// The part of the streams that the last progress tick has served.
-    tick: u64,
+    /// The slot that the next progress tick serves.
+    slot: u32,
     jobs: Vec<ReadJob>,
 }
 
@@ -87,7 +90,7 @@ impl Hub {
             log_reads: LogReads::default(),
             log_compacted: Revision::NEVER_COMPACTED,
             awaiting_progress: Vec::new(),
-            tick: 0,
+            slot: 0,
             jobs: Vec::new(),
         }
     }
@@ -501,12 +504,15 @@ impl Hub {
         }
     }
 
-    /// Sends regular progress notifications to the idle watches of the next part of the streams.
-    pub(super) fn tick(&mut self) {
-        self.tick = (self.tick + 1) % TICK_PARTS;
-        let streams = self.watchers.streams.all.iter();
-        let part = streams.filter(|(_, stream)| stream.id.0 % TICK_PARTS == self.tick);
-        let watchers: Vec<usize> = part.flat_map(|(_, stream)| stream.watches.values().copied()).collect();
+    /// Sends regular progress notifications to the idle watches of the next slot. Returns the number of slots until the next
+    /// call.
+    pub(super) fn tick(&mut self) -> u32 {
+        let slot_of = |stream: usize| (stream / STREAMS_PER_SLOT) as u32 % PROGRESS_SLOTS;
+        let (streams, slot) = (&self.watchers.streams.all, self.slot);
+        let later = streams.iter().map(|(key, _)| slot_of(key)).filter(|later| *later > slot);
+        let next = later.min().unwrap_or(PROGRESS_SLOTS);
+        let due = streams.iter().filter(|(key, _)| slot_of(*key) == slot);
+        let watchers: Vec<usize> = due.flat_map(|(_, stream)| stream.watches.values().copied()).collect();
         for key in watchers {
             let watcher = &mut self.watchers.all[key];
             let is_idle = !std::mem::take(&mut watcher.active);
@@ -521,5 +527,7 @@ impl Hub {
                 self.watchers.report_progress(stream, watch_id, self.revision);
             }
         }
+        self.slot = next % PROGRESS_SLOTS;
+        next - slot
     }
 }

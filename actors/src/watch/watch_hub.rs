@@ -20,7 +20,7 @@ use actix::{Actor, AsyncContext, Context};
 use parking_lot::Mutex;
 
 use super::history::ReadDone;
-use super::hub::{Hub, TICK_PARTS};
+use super::hub::{Hub, PROGRESS_SLOTS};
 use super::hub_meter::HubMeter;
 use super::stream::StreamMessage;
 use crate::runtime::mailbox::{Mailbox, Meter, handlers};
@@ -31,8 +31,8 @@ use crate::write::messages::CommittedBatch;
 /// Delay after a failed read of the log.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The shortest interval between two parts of the progress tick.
-const TICK_MIN: Duration = Duration::from_millis(1);
+/// The shortest slot of the progress interval.
+const SLOT_MIN: Duration = Duration::from_millis(1);
 
 /// A message of the hub to itself, so that batches and requests are handled in between.
 enum SelfMessage {
@@ -114,7 +114,13 @@ impl WatchHub {
                 self.retry_queued = false;
                 self.update(0, context, Hub::retry);
             }
-            SelfMessage::Tick => self.update(0, context, Hub::tick),
+            SelfMessage::Tick => {
+                let slots = self.hub.lock().tick();
+                let delay = (self.progress_interval / PROGRESS_SLOTS).max(SLOT_MIN) * slots;
+                let itself = Mailbox::of(context, &self.meter);
+                context.run_later(delay, move |_, _| itself.tell(SelfMessage::Tick));
+                self.settle(context);
+            }
         }
     }
 }
@@ -123,9 +129,7 @@ impl Actor for WatchHub {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Self::Context) {
-        let itself = Mailbox::of(context, &self.meter);
-        let part = self.progress_interval / u32::try_from(TICK_PARTS).unwrap_or(1);
-        context.run_interval(part.max(TICK_MIN), move |_, _| itself.tell(SelfMessage::Tick));
+        self.handle_own(SelfMessage::Tick, context);
     }
 }
 

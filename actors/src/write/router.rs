@@ -252,7 +252,7 @@ fn no_leader_in_time(command: &Command) -> RequestError {
     }
 }
 
-/// The space quota (etcd's `--quota-backend-bytes`). The compactor measures the bytes in use every second; in
+/// The space quota (etcd's `--quota-backend-bytes`). The compactor measures the bytes in use regularly; in
 /// between they are estimated. Free pages of the log do not count, because SQLite reuses them.
 ///
 /// etcd checks the size of the file, which only `defrag` reduces, and leaves the alarm to an operator

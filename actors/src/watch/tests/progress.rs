@@ -3,7 +3,7 @@
 use model::Revision;
 
 use super::view::shorts;
-use crate::watch::hub::TICK_PARTS;
+use crate::watch::hub::{PROGRESS_SLOTS, STREAMS_PER_SLOT};
 use crate::watch::messages::{WatchCreate, WatchRequest};
 use crate::watch::testing::{Harness, watch};
 
@@ -12,10 +12,11 @@ fn ask(harness: &mut Harness, stream: usize) -> Vec<String> {
     shorts(&harness.read(stream))
 }
 
-/// Ticks for every part of the streams.
+/// Ticks for one progress interval.
 fn tick(harness: &mut Harness) {
-    for _ in 0..TICK_PARTS {
-        harness.hub.tick();
+    let mut slots = 0;
+    while slots < PROGRESS_SLOTS {
+        slots += harness.hub.tick();
         harness.settle();
     }
 }
@@ -164,4 +165,20 @@ fn a_full_stream_gets_no_progress() {
     assert_eq!(harness.report().pending_bytes, pending);
     let responses = shorts(&harness.read_all(stream));
     assert!(!responses.iter().any(|line| line.contains("progress")), "{responses:?}");
+}
+
+#[test]
+fn only_many_streams_need_several_ticks() {
+    let (mut harness, first) = opened(&[notifying(0)]);
+    (1..STREAMS_PER_SLOT).for_each(|_| _ = harness.open());
+    assert_eq!(harness.hub.tick(), PROGRESS_SLOTS);
+    let last = harness.open();
+    harness.create(last, notifying(0));
+    harness.read(first);
+    harness.read(last);
+    for expected in [(1, [1, 0]), (PROGRESS_SLOTS - 1, [0, 1]), (1, [1, 0])] {
+        let slots = harness.hub.tick();
+        harness.settle();
+        assert_eq!((slots, [first, last].map(|stream| harness.read(stream).len())), expected);
+    }
 }
