@@ -13,6 +13,11 @@
 //! grpc-go (`handlePing` in `internal/transport/http2_server.go`), which etcd configures with `--grpc-keepalive-min-time`.
 //! A client that works with etcd must not be disconnected here, so the exceptions are the same.
 //!
+//! **BDP PINGs.** grpc-go sends a PING after each response, to estimate the bandwidth-delay product (BDP) for its flow control
+//! window (`internal/transport/bdp_estimator.go`). That doubles the packets and wakes of a quiet server. The client sends no
+//! other BDP PING until it has the ACK, and has no timeout for it. So this ACK waits until the connection has sent enough for
+//! the window to matter. All other PINGs get theirs at once, as RFC 9113 recommends in section 6.7.
+//!
 //! **`:authority`.** See `authority.rs`.
 
 use std::collections::HashSet;
@@ -45,6 +50,12 @@ const TOO_MANY_PINGS: &[u8] = b"too_many_pings";
 const MIN_TIME_WITHOUT_STREAMS: Duration = Duration::from_secs(2 * 60 * 60);
 /// A client may send this many PINGs too early. The next one ends the connection.
 const MAX_PING_STRIKES: u32 = 2;
+
+/// The ACK frame for a BDP PING of grpc-go, whose payload is constant.
+const BDP_ACK: [u8; 17] = [0, 0, 8, frame_type::PING, FLAG_ACK, 0, 0, 0, 0, 2, 4, 16, 16, 9, 14, 7, 7];
+/// Bytes that a connection sends between two of these: half of the client's initial window. The window grows only if two
+/// thirds of it arrive before an ACK.
+const BYTES_PER_BDP_ACK: usize = 32 << 10;
 
 /// Frame types (RFC 9113, section 6).
 mod frame_type {
@@ -185,6 +196,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let mut accepted: usize = slices.iter().map(|slice| slice.len()).sum();
+        if inner.frames.withholds(slices, accepted) {
+            return Poll::Ready(Ok(accepted));
+        }
         if inner.buffer.len() + accepted > MAX_BUFFER {
             ready!(inner.write_out(context))?;
         }
@@ -204,6 +218,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
             let length = slice.len().min(remaining);
             inner.frames.sent(&slice[..length]);
             remaining -= length;
+        }
+        if inner.frames.releases_bdp_ack() {
+            inner.buffer.extend_from_slice(&BDP_ACK);
         }
         Poll::Ready(Ok(accepted))
     }
@@ -234,6 +251,10 @@ struct FrameFilter {
     /// Whether the requests have an invalid `:authority`; none before the first one. Later requests may refer to that of the first,
     /// or send it again.
     replaces_authority: Option<bool>,
+    /// Whether the client waits for a [`BDP_ACK`].
+    owes_bdp_ack: bool,
+    /// Bytes that were sent since the last one.
+    since_bdp_ack: usize,
 }
 
 /// The protocol of the client. On a connection without TLS, only its first bytes show it.
@@ -254,6 +275,8 @@ impl FrameFilter {
             outgoing: FrameParser::default(),
             enforcement: KeepaliveEnforcement::new(min_time),
             replaces_authority: None,
+            owes_bdp_ack: false,
+            since_bdp_ack: 0,
         }
     }
 
@@ -306,7 +329,29 @@ impl FrameFilter {
         if matches!(self.protocol, Protocol::Http2) {
             let enforcement = &mut self.enforcement;
             self.outgoing.parse(bytes, |frame, _| enforcement.sent(frame));
+            self.since_bdp_ack = self.since_bdp_ack.saturating_add(bytes.len());
         }
+    }
+
+    /// Whether a write of this length is only a [`BDP_ACK`], which must wait.
+    fn withholds(&mut self, slices: &[IoSlice<'_>], length: usize) -> bool {
+        let is_ack = length == BDP_ACK.len()
+            && *slices[0] == BDP_ACK
+            && matches!(self.protocol, Protocol::Http2)
+            && self.outgoing.is_between_frames();
+        if !is_ack || self.owes_bdp_ack {
+            return false;
+        }
+        self.owes_bdp_ack = self.since_bdp_ack < BYTES_PER_BDP_ACK;
+        self.since_bdp_ack = 0;
+        self.owes_bdp_ack
+    }
+
+    /// Whether the [`BDP_ACK`] that was withheld must be sent now.
+    fn releases_bdp_ack(&mut self) -> bool {
+        // No frame may come between HEADERS and CONTINUATION.
+        let is_due = self.since_bdp_ack >= BYTES_PER_BDP_ACK && self.outgoing.is_after(frame_type::DATA);
+        is_due && std::mem::take(&mut self.owes_bdp_ack)
     }
 }
 
@@ -402,6 +447,11 @@ impl FrameParser {
     /// Whether the next byte begins a frame.
     fn is_between_frames(&self) -> bool {
         self.received == 0 && self.payload == 0
+    }
+
+    /// Whether the last byte completed a frame of this type.
+    fn is_after(&self, kind: u8) -> bool {
+        self.is_between_frames() && self.header[3] == kind
     }
 
     /// Parses the next bytes and calls `on_frame` for each header that they complete, with the place of its payload as far as
@@ -520,6 +570,39 @@ mod tests {
         let mut received = Vec::new();
         client.read_to_end(&mut received).await.unwrap();
         assert!(received.ends_with(b"\0\0\0\x0btoo_many_pings"), "{received:?}");
+    }
+
+    /// The bytes that an HTTP/2 client receives if the library makes these writes.
+    async fn received_after(writes: &[&[u8]]) -> Vec<u8> {
+        let (mut client, server) = duplex(1 << 20);
+        let mut server = BufferedStream::new(server, MIN_TIME);
+        client.write_all(PREFACE).await.unwrap();
+        server.read_exact(&mut [0; PREFACE.len()]).await.unwrap();
+        for bytes in writes {
+            server.write_all(bytes).await.unwrap();
+        }
+        server.shutdown().await.unwrap();
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.unwrap();
+        received
+    }
+
+    #[tokio::test]
+    async fn acknowledges_a_bdp_ping_only_after_many_bytes() {
+        let (ack, small) = (&BDP_ACK[..], &encode(RESPONSE, &[1])[..]);
+        let large = &encode(RESPONSE, &[1; BYTES_PER_BDP_ACK + 1])[..];
+        assert_eq!(received_after(&[small, ack, small]).await, [small, small].concat());
+        assert!(received_after(&[large, ack]).await == [large, ack].concat());
+        let (most, rest) = large.split_at(large.len() - 1);
+        assert!(received_after(&[ack, most, rest, large]).await == [large, ack, large].concat());
+    }
+
+    #[tokio::test]
+    async fn withholds_neither_other_acks_nor_values_that_look_like_one() {
+        let keepalive = encode(Frame { flags: FLAG_ACK, ..PING }, &[0; 8]);
+        assert_eq!(received_after(&[&BDP_ACK, &keepalive]).await, keepalive);
+        let data = encode(RESPONSE, &BDP_ACK);
+        assert_eq!(received_after(&[&data[..FRAME_HEADER_LENGTH], &BDP_ACK]).await, data);
     }
 
     #[tokio::test]
