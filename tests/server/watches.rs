@@ -298,6 +298,7 @@ async fn flow_control_stops_a_client_that_reads_no_responses() {
         LeaseKeepAliveRequest { id: 1 }
     }));
     let response = keep_alive_stream(&server, requests).await;
+    assert!(!response.headers().contains_key("date"), "etcd sends no such metadata");
     wait_until_blocked(&sent).await;
     let blocked_after = sent.load(Relaxed);
     println!("blocked after {blocked_after} requests");
