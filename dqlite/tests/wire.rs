@@ -47,6 +47,7 @@ fn plain_request() -> impl Strategy<Value = Request<'static>> {
         any::<u64>().prop_map(|id| Request::Client { id }),
         owned().prop_map(|name| Request::Open { name }),
         owned().prop_map(|name| Request::Dump { name }),
+        owned().prop_map(|name| Request::Image { name }),
         any::<u32>().prop_map(|database| Request::Interrupt { database }),
         (any::<u64>(), owned()).prop_map(|(id, address)| Request::Connect { id, address }),
         (any::<u64>(), owned()).prop_map(|(id, address)| Request::Add { id, address }),

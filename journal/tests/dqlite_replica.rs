@@ -217,6 +217,15 @@ fn rejects_bytes_that_are_not_a_replica() {
     assert_eq!(ReplicaSnapshot::from_parts(vec![snapshot]).unwrap().last_position(), Position(10));
 }
 
+/// SQLite allocates at most 2 GiB. The zeros take no memory, because no code touches them.
+#[test]
+fn opens_a_replica_of_3_gibibytes() {
+    let snapshot = filled().log(0).snapshot().unwrap();
+    let mut bytes = vec![0; 3 << 30];
+    bytes[..snapshot.len()].copy_from_slice(&snapshot);
+    assert_eq!(ReplicaSnapshot::from_parts(vec![bytes.into()]).unwrap().last_position(), Position(10));
+}
+
 #[test]
 fn reads_large_logs_in_pages() {
     let mut cluster = Cluster::start();

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_sys::*;
+use rusqlite::{Connection, OpenFlags};
 use rustix::fs::{SeekFrom, seek};
 use socket2::SockRef;
 
@@ -416,6 +417,90 @@ fn a_leader_replies_before_the_checkpoint() {
     let bytes = client.integer("SELECT value FROM blobs WHERE rowid = 2");
     assert!(bytes > 450_560, "{bytes}");
     assert_eq!(client.integer("SELECT wal_bytes()"), 0, "after the reply");
+}
+
+/// Without `share-pages-with-images`, the node rejects the request.
+#[test]
+fn an_image_keeps_its_content() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let member = Member::first(folder.path());
+    let mut client = member.open();
+    client.execute("CREATE TABLE rows (number, value)").expect("a table");
+    // The large changes cause a checkpoint, the small one stays in the WAL.
+    let images = [
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000) \
+         INSERT INTO rows SELECT i, randomblob(3000) FROM n",
+        "UPDATE rows SET number = 0 WHERE rowid = 7",
+        "UPDATE rows SET number = number + 1",
+        "DELETE FROM rows WHERE rowid > 300",
+        "VACUUM",
+    ]
+    .map(|sql| {
+        client.execute(sql).expect(sql);
+        (open_image(client.image("test")).expect("it opens"), client.integer("SELECT sum(number) FROM rows"))
+    });
+    assert!(client.integer("PRAGMA page_count") < 400);
+    let (replaced, unopened) = (client.image("test"), client.image("test"));
+    open_image(replaced).expect_err("the next image has freed it");
+    drop(member);
+    open_image(unopened).expect_err("the end of the connection has freed it");
+    for (image, sum) in images {
+        image.execute("DELETE FROM rows", []).expect_err("it is read-only");
+        assert_intact(&image);
+        // The groups need a temporary file.
+        let sorted = "SELECT sum(number) FROM (SELECT number FROM rows GROUP BY value)";
+        assert_eq!(image.query_row(sorted, [], |row| row.get(0)), Ok(sum));
+    }
+}
+
+/// Without `handle-pending-byte-page`, the node reads through an uninitialized pointer.
+#[test]
+fn takes_an_image_while_the_wal_crosses_one_gibibyte() {
+    const INSERT: &str = "INSERT INTO blobs VALUES (zeroblob(16777216))";
+    let folder = tempfile::tempdir().expect("a folder");
+    let member = Member::first(folder.path());
+    let (mut writer, mut reader) = (member.open(), member.open());
+    writer.execute("CREATE TABLE blobs (value BLOB)").expect("a table");
+    for _ in 0..63 {
+        writer.execute(INSERT).expect("a row");
+    }
+    // The read transaction prevents a checkpoint.
+    reader.execute("BEGIN").expect("a transaction");
+    assert_eq!(reader.integer("SELECT count(*) FROM blobs"), 63);
+    writer.execute(INSERT).expect("a row");
+    assert_intact(&open_image(writer.image("test")).expect("it opens"));
+}
+
+fn open_image(id: u64) -> rusqlite::Result<Connection> {
+    Connection::open_with_flags_and_vfs(id.to_string(), OpenFlags::SQLITE_OPEN_READ_ONLY, c"dqlite-image")
+}
+
+fn assert_intact(image: &Connection) {
+    assert_eq!(image.query_row("PRAGMA integrity_check", [], |row| row.get(0)), Ok("ok".to_owned()));
+}
+
+/// Without `read-snapshot-checksum`, the node starts.
+#[test]
+fn rejects_a_snapshot_without_its_checksum() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let member = Member::with_snapshots(folder.path(), 16, 4096, DQLITE_SNAPSHOT_TRAILING_DYNAMIC);
+    let mut client = member.open();
+    client.execute("CREATE TABLE blobs (value BLOB)").expect("a table");
+    while newest_snapshot(folder.path()) < Some(16) {
+        client.execute("INSERT INTO blobs VALUES (zeroblob(2097152))").expect("a row");
+    }
+    drop(member);
+    for entry in std::fs::read_dir(folder.path()).expect("the folder") {
+        let path = entry.expect("a file").path();
+        if path.extension().is_some_and(|extension| extension == "meta")
+            && let Ok(file) = File::options().write(true).open(path.with_extension(""))
+        {
+            file.set_len(file.metadata().expect("a length").len() - 4).expect("it is cut");
+        }
+    }
+    let mut member = Member::create(1, "1", folder.path());
+    assert_eq!(member.bind("@"), DQLITE_OK);
+    assert_ne!(member.start(), DQLITE_OK);
 }
 
 /// Binds a node to a free port. Another process may take the port first, so this tries several.

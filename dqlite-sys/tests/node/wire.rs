@@ -20,6 +20,8 @@ const ASSIGN: u8 = 13;
 const REMOVE: u8 = 14;
 #[cfg(dqlite_static)]
 const DUMP: u8 = 15;
+#[cfg(dqlite_static)]
+const IMAGE: u8 = 128;
 
 /// Types of responses.
 const FAILURE: u8 = 0;
@@ -131,6 +133,12 @@ impl<S: Read + Write> Client<S> {
         assert_eq!((cursor.number(), cursor.text()), (2, name.to_owned()));
         let length = usize::try_from(cursor.number()).expect("a length");
         (length, files.len())
+    }
+
+    /// Creates an image of a database, and returns its ID.
+    #[cfg(dqlite_static)]
+    pub fn image(&mut self, name: &str) -> u64 {
+        Cursor(&self.request(IMAGE, &[&padded(name)], DB).expect("an image")).number()
     }
 
     /// Adds a member as a spare.

@@ -270,6 +270,14 @@ impl Client {
         }
     }
 
+    /// Creates an image and returns its ID. Unless it is opened, the next one or the end of the connection frees it.
+    pub(crate) async fn image(&mut self, name: &str) -> Result<u32, Error> {
+        match self.call(&Request::Image { name: name.into() }).await? {
+            Response::Database { id } => Ok(id),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
     /// Prepares one statement.
     pub async fn prepare(&mut self, sql: &str) -> Result<Statement, Error> {
         let request = Request::Prepare { database: self.database()?, sql: Cow::Borrowed(sql), tail: false };

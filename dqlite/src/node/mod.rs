@@ -14,6 +14,7 @@
 //! The C library aborts the process if one of its assertions fails. That happens for values that do not match
 //! a column declared as `DATETIME`, `DATE`, `TIMESTAMP` or `BOOLEAN`, so do not declare such columns.
 
+mod image;
 #[cfg(all(target_feature = "crt-static", target_env = "gnu"))]
 mod names;
 mod options;
@@ -31,6 +32,7 @@ use crate::proxy::{NodeSocket, PeerDialer};
 use crate::store::DataDirectory;
 use crate::wire::{Member, Role, Server};
 
+pub use image::Image;
 pub use options::{Bind, NodeOptions, RoleTargets, SnapshotOptions, TrailingStrategy};
 pub use raft::{Leadership, RaftState, RaftStatus, disable_sync};
 pub use raw::NodeError;

@@ -64,6 +64,7 @@ impl PeerRequests {
             | Request::Finalize { .. }
             | Request::Interrupt { .. }
             | Request::Dump { .. }
+            | Request::Image { .. }
             | Request::Weight { .. } => Err("members do not send this type"),
         }
     }
@@ -246,6 +247,7 @@ mod tests {
             (Request::ExecuteSql { database: 0, sql, parameters: parameters.clone() }, "type 8: "),
             (Request::Execute { database: 0, statement: 0, parameters }, "type 5: "),
             (Request::Dump { name: text("log") }, "type 15: "),
+            (Request::Image { name: text("log") }, "type 128: members do not send"),
             (Request::Weight { weight: 1 }, "type 19: "),
             (Request::Open { name: text("") }, "type 3: members read another database"),
             (

@@ -115,6 +115,11 @@ pub enum Request<'a> {
         /// The name of the database.
         name: Cow<'a, str>,
     },
+    /// Creates an image of the node's own replica; only the patched library can. The response is database, with its ID.
+    Image {
+        /// The name of the database.
+        name: Cow<'a, str>,
+    },
     /// Asks for the members in the node's own Raft configuration. The response is servers.
     Cluster {
         /// Whether the response includes roles.
@@ -153,6 +158,7 @@ const CLUSTER: u8 = 16;
 const TRANSFER: u8 = 17;
 const DESCRIBE: u8 = 18;
 const WEIGHT: u8 = 19;
+const IMAGE: u8 = 128;
 
 impl Request<'_> {
     /// Appends the request with its header to `out`. On an error `out` is unchanged.
@@ -177,6 +183,7 @@ impl Request<'_> {
             Self::Assign { .. } => (ASSIGN, 0),
             Self::Remove { .. } => (REMOVE, 0),
             Self::Dump { .. } => (DUMP, 0),
+            Self::Image { .. } => (IMAGE, 0),
             Self::Cluster { .. } => (CLUSTER, 0),
             Self::Transfer { .. } => (TRANSFER, 0),
             Self::Describe => (DESCRIBE, 0),
@@ -192,7 +199,7 @@ impl Request<'_> {
             Self::Weight { weight } => out.u64(*weight),
             Self::Cluster { roles } => out.u64(u64::from(*roles)),
             Self::Interrupt { database } => out.u64(u64::from(*database)),
-            Self::Dump { name } => out.text(name)?,
+            Self::Dump { name } | Self::Image { name } => out.text(name)?,
             Self::Open { name } => {
                 out.text(name)?;
                 // Flags and the name of an SQLite VFS, which nodes read and ignore.
@@ -272,6 +279,7 @@ impl Request<'static> {
             ASSIGN => Self::Assign { id: from.u64()?, role: role(from)? },
             REMOVE => Self::Remove { id: from.u64()? },
             DUMP => Self::Dump { name: text(from)? },
+            IMAGE => Self::Image { name: text(from)? },
             CLUSTER => Self::Cluster { roles: from.u64()? != 0 },
             TRANSFER => Self::Transfer { id: from.u64()? },
             DESCRIBE => from.u64().map(|_| Self::Describe)?,

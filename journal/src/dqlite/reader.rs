@@ -92,7 +92,7 @@ impl DqliteReader {
 
     /// The bytes of the local replica.
     pub(super) fn dump_replica(&self) -> Result<Bytes, ReadError> {
-        Ok(self.replica.dump()?)
+        Ok(self.replica.image()?.to_bytes()?.into())
     }
 
     pub(super) fn set_cluster_id(&self, cluster_id: u64) {

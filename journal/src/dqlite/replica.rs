@@ -1,18 +1,18 @@
 //! The local replica of the log, read from a snapshot in memory.
 //!
-//! A follower cannot query its own node, because Dqlite serves queries only on the leader. It can dump the database,
-//! however, and SQLite opens the dump as a database in memory.
+//! A follower cannot query its own node, because Dqlite serves queries only on the leader. It reads an
+//! [`Image`] instead, which shares the pages of the node.
 
-use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use dqlite::client::{Error, PlainConnector};
+use dqlite::node::Image;
 use model::{Effect, Position, Revision};
 use parking_lot::Mutex;
-use rusqlite::{Connection, MAIN_DB};
+use rusqlite::Connection;
 
 use super::client::{BlockingClient, DATABASE, PAGE_SIZE, QueryError, require_position};
 use super::options::DqliteOptions;
@@ -27,16 +27,9 @@ use crate::{EventPage, OpenError, ReadError, Size, Snapshot, Verification};
 /// The node's error code for a missing database.
 const NO_DATABASE: u64 = 1002;
 
-/// Maximum size of a dump, bytes.
-const MAX_DUMP: u64 = 16 << 30;
-
-/// Bytes of the SQLite header that tell whether the database uses a write-ahead log. A database in memory cannot have
-/// one, and a dump is complete without it.
-const WAL_FLAGS: std::ops::Range<usize> = 18..20;
-
 /// Takes snapshots of the local replica, and caches the last one.
 ///
-/// A snapshot copies the whole database into memory, which takes time and as much space again. So it is reused for
+/// A snapshot costs the node a moment for each page, and keeps the pages that change later. So it is reused for
 /// some seconds, as long as it has the rows that a reader needs.
 pub(super) struct ReplicaReader {
     node: String,
@@ -44,8 +37,6 @@ pub(super) struct ReplicaReader {
     ttl: Duration,
     schema: SchemaPolicy,
     cached: Mutex<Option<CachedSnapshot>>,
-    /// Held during a dump, for which both the node and its client have a copy of the database.
-    dumping: Mutex<()>,
 }
 
 struct CachedSnapshot {
@@ -61,19 +52,13 @@ impl ReplicaReader {
             ttl: options.replica_ttl,
             schema: options.schema.clone(),
             cached: Mutex::new(None),
-            dumping: Mutex::new(()),
         }
     }
 
-    /// The bytes of the replica.
-    pub(super) fn dump(&self) -> Result<Bytes, QueryError> {
-        let _dumping = self.dumping.lock();
+    /// The replica as it is now.
+    pub(super) fn image(&self) -> Result<Image, QueryError> {
         let mut client = BlockingClient::connect(&PlainConnector, &self.node, self.timeout)?;
-        let files = client.run(async |log| log.client.dump(DATABASE, MAX_DUMP).await)?;
-        let database = files.into_iter().find(|file| file.name == DATABASE);
-        database
-            .map(|file| file.content)
-            .ok_or_else(|| QueryError::Corrupt("a dump without a database".to_owned()))
+        Ok(client.run(async |log| Image::of_replica(&mut log.client, DATABASE).await)?)
     }
 
     /// Takes a new snapshot.
@@ -83,12 +68,12 @@ impl ReplicaReader {
 
     /// Takes a new snapshot; none if the replica has no log yet, as on a new member.
     pub(super) fn new_snapshot_if_any(&self) -> Result<Option<Arc<ReplicaSnapshot>>, ReadError> {
-        match self.dump() {
+        match self.image() {
             Err(QueryError::Node(Error::Sqlite { code: NO_DATABASE, .. })) => Ok(None),
             Err(other) => Err(other.into()),
             // The leader has opened the database, but not yet created the tables.
-            Ok(bytes) if bytes.is_empty() => Ok(None),
-            Ok(bytes) => Ok(Some(Arc::new(ReplicaSnapshot::open(&self.schema, vec![bytes])?))),
+            Ok(image) if tables::size(&image)?.allocated <= PAGE_SIZE => Ok(None),
+            Ok(image) => Ok(Some(Arc::new(ReplicaSnapshot::new(&self.schema, image)?))),
         }
     }
 
@@ -134,9 +119,9 @@ impl ReplicaReader {
     }
 
     fn renew(&self, cached: &mut Option<CachedSnapshot>) -> Result<Arc<ReplicaSnapshot>, ReadError> {
-        // Frees the old snapshot first, because each one takes as much memory as the database.
+        // Frees the old snapshot first, because each one can take as much memory as the database.
         *cached = None;
-        let snapshot = Arc::new(ReplicaSnapshot::open(&self.schema, vec![self.dump()?])?);
+        let snapshot = Arc::new(ReplicaSnapshot::new(&self.schema, self.image()?)?);
         *cached = Some(CachedSnapshot { taken: Instant::now(), snapshot: Arc::clone(&snapshot) });
         Ok(snapshot)
     }
@@ -151,10 +136,10 @@ impl ReplicaReader {
     }
 }
 
-/// A replica of the log at one moment, in memory. It takes as much memory as the database.
+/// A replica of the log at one moment, in memory.
 #[derive(Debug)]
 pub struct ReplicaSnapshot {
-    log: Mutex<Connection>,
+    log: Mutex<Image>,
     cluster_id: u64,
     last_position: Position,
     revision: Revision,
@@ -171,20 +156,22 @@ impl ReplicaSnapshot {
 
     /// Like [`from_parts`](Self::from_parts), and records the schema version in the policy of the member.
     pub(super) fn open(policy: &SchemaPolicy, parts: Vec<Bytes>) -> Result<Self, ReadError> {
-        let length = parts.iter().map(Bytes::len).sum();
+        let length: usize = parts.iter().map(Bytes::len).sum();
         let magic = b"SQLite format 3\0";
         let start: Vec<u8> = parts.iter().flatten().take(magic.len()).copied().collect();
         if start != magic || !(length as u64).is_multiple_of(PAGE_SIZE) {
             return Err(ReadError::Corrupt(format!("{length} bytes that are not a database")));
         }
-        let parts = DumpReader { parts: parts.into_iter(), current: Bytes::new(), offset: 0 };
-        let deserialize = || -> rusqlite::Result<_> {
-            let mut log = Connection::open_in_memory()?;
-            log.deserialize_read_exact(MAIN_DB, parts, length, true)?;
-            log.pragma_update(None, "trusted_schema", "OFF")?;
-            Ok(log)
-        };
-        let log = deserialize()?;
+        let mut parts = parts.into_iter();
+        // Takes over the buffer of the first part, which may be the only one.
+        let mut bytes = Vec::from(parts.next().unwrap_or_default());
+        bytes.reserve_exact(length - bytes.len());
+        parts.for_each(|part| bytes.extend_from_slice(&part));
+        Self::new(policy, Image::from_bytes(bytes)?)
+    }
+
+    fn new(policy: &SchemaPolicy, log: Image) -> Result<Self, ReadError> {
+        log.pragma_update(None, "trusted_schema", "OFF")?;
         policy.observe(check_schema(&log)?).map_err(ReadError::Failed)?;
         let select = "SELECT cluster_id, coalesce((SELECT max(position) FROM log), 0), max(newest_revision,
                 coalesce((SELECT revision FROM log ORDER BY position DESC LIMIT 1), 1)) FROM meta";
@@ -281,32 +268,4 @@ fn check_schema(log: &Connection) -> Result<u32, ReadError> {
     let version = schema_version(log)?;
     let valid = u32::try_from(version).ok().filter(|version| *version > 0);
     valid.ok_or_else(|| ReadError::Corrupt(format!("schema version {version}")))
-}
-
-/// Reads the parts of a dump, and clears its WAL flags.
-struct DumpReader {
-    parts: std::vec::IntoIter<Bytes>,
-    current: Bytes,
-    offset: usize,
-}
-
-impl Read for DumpReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.current.is_empty() {
-            match self.parts.next() {
-                Some(part) => self.current = part,
-                None => return Ok(0),
-            }
-        }
-        let length = buffer.len().min(self.current.len());
-        self.current.copy_to_slice(&mut buffer[..length]);
-        for flag in WAL_FLAGS {
-            if let Some(byte) = flag.checked_sub(self.offset).and_then(|at| buffer[..length].get_mut(at)) {
-                // 1 stands for a rollback journal, 2 for a write-ahead log.
-                *byte = 1;
-            }
-        }
-        self.offset += length;
-        Ok(length)
-    }
 }

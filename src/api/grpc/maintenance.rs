@@ -136,13 +136,11 @@ impl Maintenance for MaintenanceService {
                 "etcdserver: this member is a spare and has no replica; save the snapshot from a voter",
             ));
         }
-        // A snapshot of Dqlite holds a copy of the database in memory, so it excludes all others.
-        let permits = if self.context.store.report().cluster.is_some() { MAX_SNAPSHOTS } else { 1 };
         let mut shutdown = on_shutdown(&self.context.shutdown);
         let permit = tokio::select! {
             biased;
             () = &mut shutdown => return Err(status::stopped()),
-            permit = SNAPSHOTS.acquire_many(permits) => permit,
+            permit = SNAPSHOTS.acquire() => permit,
         };
         let (sender, blobs) = mpsc::channel(READ_AHEAD);
         let store = self.context.store.clone();
@@ -256,8 +254,8 @@ const PART_BYTES: usize = 8 * BLOB_BYTES;
 const READ_AHEAD: usize = 2;
 
 /// Limits the snapshots that are sent at the same time; others wait. Each occupies a thread as long as its client likes.
-static SNAPSHOTS: Semaphore = Semaphore::const_new(MAX_SNAPSHOTS as usize);
-const MAX_SNAPSHOTS: u32 = 4;
+static SNAPSHOTS: Semaphore = Semaphore::const_new(MAX_SNAPSHOTS);
+const MAX_SNAPSHOTS: usize = 4;
 /// Requests get the CPU first. On a busy core, a snapshot still gets a share. Linux has a value for each thread.
 const SNAPSHOT_NICENESS: i32 = 10;
 /// A snapshot ends when its client has taken nothing for this time. It keeps others waiting, and old rows on the disk.
