@@ -25,7 +25,7 @@ groups:
           summary: Too few members respond to accept writes.
           description: >-
             {{ $labels.job }} has lost its majority ({{ $value }} members respond), so Kubernetes cannot change anything. Start the
-            others. If their disks are lost, see "Failures" in deploy/cluster.md.
+            others. If their disks are lost, see "Failures" in docs/cluster.md.
 
       - alert: TaffrailNoLeader
         expr: etcd_server_has_leader{job=~".*taffrail.*"} == 0

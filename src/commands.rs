@@ -317,7 +317,7 @@ impl Source for WithProgress<'_> {
     }
 }
 
-/// The commands that replace the old server, for the product that has its data at this place. `deploy/migrate.md` explains them.
+/// The commands that replace the old server, for the product that has its data at this place. `docs/migrate.md` explains them.
 fn next_commands(source: &Path, data_dir: &Path) -> String {
     let is_below =
         |directory: &str| std::path::absolute(source).is_ok_and(|path| path.starts_with(directory));
@@ -409,9 +409,9 @@ mod tests {
     #[test]
     fn the_next_commands_are_those_of_the_guides() {
         let next = |source: &str| next_commands(Path::new(source), Path::new("/var/lib/taffrail"));
-        let k3s = include_str!("../deploy/migrate-k3s.md");
-        let canonical = include_str!("../deploy/migrate-canonical-kubernetes.md");
-        let microk8s = include_str!("../deploy/migrate-microk8s.md");
+        let k3s = include_str!("../docs/migrate-k3s.md");
+        let canonical = include_str!("../docs/migrate-canonical-kubernetes.md");
+        let microk8s = include_str!("../docs/migrate-microk8s.md");
         for (source, guide, disables) in [
             ("/var/lib/rancher/k3s/server/db/etcd", k3s, "mv "),
             ("/var/snap/k8s/common/var/lib/k8s-dqlite", canonical, "--disable"),
