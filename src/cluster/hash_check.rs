@@ -61,7 +61,7 @@ async fn compare(store: &Store, directory: &MemberDirectory) -> Result<usize, Re
     let mut peers = directory.all();
     // A spare would hash the log of the leader, and so vote for its hash.
     peers.retain(|peer| peer.id != directory.me() && peer.role != Role::Spare);
-    // One after another, because a member commits nothing while its node copies the database.
+    // One after another, so that a majority has its CPU for writes.
     for peer in &peers {
         let reason = match directory.connect(peer.id, &peer.address).hash(revision).await {
             Ok(hashed) if hashed.compact_revision == own.compact_revision.0 => {

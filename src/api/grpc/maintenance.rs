@@ -254,8 +254,7 @@ const PART_BYTES: usize = 8 * BLOB_BYTES;
 const READ_AHEAD: usize = 2;
 
 /// Limits the snapshots that are sent at the same time; others wait. Each occupies a thread as long as its client likes.
-static SNAPSHOTS: Semaphore = Semaphore::const_new(MAX_SNAPSHOTS);
-const MAX_SNAPSHOTS: usize = 4;
+static SNAPSHOTS: Semaphore = Semaphore::const_new(4);
 /// Requests get the CPU first. On a busy core, a snapshot still gets a share. Linux has a value for each thread.
 const SNAPSHOT_NICENESS: i32 = 10;
 /// A snapshot ends when its client has taken nothing for this time. It keeps others waiting, and old rows on the disk.
