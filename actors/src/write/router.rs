@@ -427,12 +427,13 @@ impl Roles {
     /// Waits for a leader; returns the term if it is this member.
     ///
     /// # Errors
-    /// [`RequestError::NotLeader`] if another member is the leader, [`RequestError::TimedOut`] after the
-    /// request timeout.
+    /// [`RequestError::NotLeader`] if another member is the leader or this one has stopped, so that the sender tries the
+    /// next leader. [`RequestError::TimedOut`] after the request timeout.
     pub(crate) async fn require_leadership(&self) -> Result<Term, RequestError> {
-        match self.with_leader().await? {
-            Role::Leader(leader) => Ok(leader.term),
-            _ => Err(RequestError::NotLeader),
+        match self.with_leader().await {
+            Ok(Role::Leader(leader)) => Ok(leader.term),
+            Ok(_) | Err(RequestError::Stopped) => Err(RequestError::NotLeader),
+            Err(error) => Err(error),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Writes through every member.
 
+use actors::{LeaderRequest, Peer as _, RequestError};
 use model::Revision;
 
 use crate::client::{put, submit, value};
@@ -46,5 +47,16 @@ async fn a_follower_can_read_its_own_write() {
             assert!(store.revision() >= revision);
             assert_eq!(value(&store, "key").await, Some(format!("{n} through {id}")));
         }
+    }
+}
+
+/// The peer port closes after the pipeline. A follower repeats a request only after this error.
+#[tokio::test]
+async fn a_leader_that_has_stopped_sends_followers_to_the_next_one() {
+    let mut cluster = Cluster::led_by(1).await;
+    let stopped = cluster.member(1);
+    cluster.stop(1).await;
+    for request in [LeaderRequest::Submit(put("key", "value")), LeaderRequest::ReadRevision] {
+        assert_eq!(stopped.request(request).await.err(), Some(RequestError::NotLeader));
     }
 }
