@@ -143,10 +143,10 @@ impl Servers {
         Ok(servers)
     }
 
-    /// Restarts a single server on the same data and returns the time from the start of the process
+    /// Kills a single server, starts it on the same data, and returns the time from the start of the process
     /// to the first read, which is what users wait for.
     pub(crate) fn restart(&mut self) -> Result<Duration> {
-        self.cluster.terminate(0)?;
+        self.cluster.kill(0)?;
         let begun = Instant::now();
         self.cluster.start_node(0)?;
         self.cluster.wait_until_ready()?;

@@ -75,7 +75,7 @@ pub(super) fn filled_server(
     Ok((server, memory))
 }
 
-/// Restarts the server. Its files are in the page cache, so this measures its own work and not the
+/// Restarts the server after SIGKILL. Its files are in the page cache, so this measures its own work and not the
 /// disk.
 pub(super) fn restart(server: &mut Servers) -> Result<Sample> {
     let time = server.restart()?;

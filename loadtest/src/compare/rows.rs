@@ -135,13 +135,19 @@ pub(super) fn rows(effort: Effort) -> Vec<Row> {
     let informational = |name, scenario, shape| Row { quick: false, ..load(name, scenario, shape, &[]) };
     vec![
         // Latency of a durable write: each put waits for an fsync of its own.
-        load("put-1x1", Put, (1, 1), &[baseline(P50, 0.7), CPU_04]),
+        load("put-1x1", Put, (1, 1), &[baseline(P50, 0.6), baseline(ServerCpu, 0.35)]),
+        // Most writes of a cluster at rest: a node renews its Lease.
+        effort.row(
+            "put-600-bytes",
+            Measurement::Load(Put, LoadArguments { value_size: 600, ..effort.load((1, 1)) }),
+            &[baseline(WriteBytes, 0.8)],
+        ),
         // Group commits: concurrent puts share an fsync.
         load(
             "put-64x4",
             Put,
             (64, 4),
-            &[baseline(Throughput, 2.0), CPU_04, baseline(P99, 0.5), baseline(WriteBytes, 1.0)],
+            &[baseline(Throughput, 2.4), CPU_04, baseline(P99, 0.5), baseline(WriteBytes, 0.7)],
         ),
         // More clients make batches larger, until the CPU is the limit.
         load("put-256x16", Put, (256, 16), &[baseline(Throughput, 2.0), baseline(ServerCpu, 0.45)]),
@@ -198,6 +204,12 @@ pub(super) fn rows(effort: Effort) -> Vec<Row> {
             (1, 4),
             &[baseline(Throughput, 2.0), baseline(ServerCpu, 0.35), baseline(P99, 0.5)],
         ),
+        // Events must overtake two lists of 10 MB on their connection.
+        effort.row(
+            "watch-beside-lists",
+            Measurement::Load(WatchBesideLists, LoadArguments { watchers: 1, ..effort.load((3, 1)) }),
+            &[baseline(P50, 1.0)],
+        ),
         // Kubernetes events have leases.
         load("lease-grant-16x4", LeaseGrant, (16, 4), &[CPU_04]),
         load("lease-keepalive-16x4", LeaseKeepalive, (16, 4), &[baseline(ServerCpu, 1.0)]),
@@ -224,7 +236,7 @@ pub(super) fn rows(effort: Effort) -> Vec<Row> {
                 "store-500000-keys",
                 Measurement::Store(effort.choose(500_000, 200_000)),
                 &[
-                    baseline(Start, 0.5),
+                    baseline(Start, 0.3),
                     baseline(StartCpu, 0.5),
                     baseline(Memory, 0.7),
                     baseline(AnonymousSmall, 0.7),

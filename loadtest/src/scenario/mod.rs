@@ -22,7 +22,7 @@ use kubernetes::{ApiserverClient, MixedClient};
 use lease::{Granter, Keeper, Revoker};
 use name::validate;
 use read::{Getter, Pager, RangeReader, get_requests};
-use watch::{IdleWatcher, WatchedWriter, Watchers};
+use watch::{BesideLists, IdleWatcher, WatchedWriter, Watchers};
 use write::{Creator, Deleter, Putter, Updater};
 
 pub(crate) use background::{PUT_BEFORE, PUT_DURING};
@@ -56,6 +56,9 @@ pub(crate) fn run(name: ScenarioName, plan: &Plan) -> Result<RunReport> {
         ScenarioName::TxnUpdate => load::run(plan, async |client, on| Updater::new(data, client, &on[0])),
         ScenarioName::TxnDelete => load::run(plan, async |client, on| Deleter::new(data, client, &on[0])),
         ScenarioName::Watch => load::run(plan, async |client, on| WatchedWriter::new(data, client, on).await),
+        ScenarioName::WatchBesideLists => {
+            load::run(plan, async |client, on| BesideLists::new(data, client, on).await)
+        }
         ScenarioName::WatchIdle => {
             load::run(plan, async |client, on| IdleWatcher::new(data, client, on).await)
         }

@@ -35,6 +35,9 @@ pub(crate) enum ScenarioName {
     /// Each client writes its next key when all of its --watchers have received the event of the
     /// previous one.
     Watch,
+    /// The same for one client, while the others list all keys. Only events count. With
+    /// --connections 1, they share the connection with the lists.
+    WatchBesideLists,
     /// Each client opens --watchers watches without events and requests progress notifications in
     /// turn.
     WatchIdle,

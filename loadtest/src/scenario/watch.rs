@@ -1,4 +1,5 @@
-//! Watches: many watchers of one writer, idle watches, and watches that other scenarios keep open.
+//! Watches: many watchers of one writer, watchers beside lists, idle watches, and watches that other scenarios
+//! keep open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +12,8 @@ use proto::etcdserverpb::{PutResponse, WatchCreateRequest, WatchProgressRequest,
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::dataset::{Dataset, KeyRange, put};
+use super::name::ScenarioName;
+use super::read::RangeReader;
 use crate::client::wire::{WatchSummary, decode, event_revision, frame, watch_summary};
 use crate::client::{CallError, Connection, Route, Stream};
 use crate::load::{Outcome, Worker};
@@ -59,6 +62,37 @@ impl Worker for WatchedWriter {
         let revision = response.header.map_or(0, |header| header.revision.unsigned_abs());
         let times = receive_all(&mut self.events, revision, self.data.load.watchers).await?;
         Ok(Outcome::Timed("event", times.into_iter().map(|time| (due, time)).collect()))
+    }
+}
+
+/// A client of a connection on which events must overtake long responses, as on a connection of
+/// kube-apiserver. Only events count as operations.
+pub(super) enum BesideLists {
+    /// The first client.
+    Writer(WatchedWriter),
+    /// All others read all keys again and again.
+    Lister(RangeReader),
+}
+
+impl BesideLists {
+    pub(super) async fn new(data: &Arc<Dataset>, client: usize, connections: &[Connection]) -> Result<Self> {
+        Ok(match client {
+            0 => Self::Writer(WatchedWriter::new(data, client, connections).await?),
+            _ => Self::Lister(RangeReader::new(data, ScenarioName::List, &connections[0])?),
+        })
+    }
+}
+
+impl Worker for BesideLists {
+    async fn step(&mut self, due: Instant) -> Result<Outcome, CallError> {
+        match self {
+            Self::Writer(writer) => writer.step(due).await,
+            Self::Lister(lister) => lister.step(due).await.map(|_| Outcome::Timed("list", Vec::new())),
+        }
+    }
+
+    fn is_paced(&self) -> bool {
+        matches!(self, Self::Writer(_))
     }
 }
 
