@@ -23,6 +23,8 @@ exec '$server' "\$@"
 EOF
 chmod +x "$work/bin/etcd.new"
 mv "$work/bin/etcd.new" "$work/bin/etcd"
+# There is no `etcd-last-release`, so the tests of upgrades and of mixed versions skip themselves. With Taffrail as both versions, some
+# would pass without an upgrade.
 
 # Downloads a module of etcd, and prints its directory.
 download() {
@@ -37,6 +39,16 @@ prepare() {
     cd "$work/source"
     awk '/^replace \(/ { inside = 1 } inside && /=>/ { print $1 } /^\)/ { inside = 0 }' go.mod |
         while read -r replaced; do go mod edit -dropreplace="$replaced"; done
+}
+
+# Go reports a test as passed if all its subtests were skipped. This succeeds if a log has a passed test without subtests, which Go
+# would list right after it and indent.
+has_passed_leaf() {
+    awk '/^ *--- (PASS|SKIP): / {
+            if (index($0, "-") <= passed) exit
+            passed = $2 == "PASS:" ? index($0, "-") : 0
+        }
+        END { exit !passed }' "$1"
 }
 
 [[ -f $work/etcd.conf.yml.sample ]] || (prepare)
@@ -59,7 +71,7 @@ for name in $("$work/$suite.test" -bin-dir "$work/bin" -test.list "$regex" | gre
         timeout 5m "$work/$suite.test" -bin-dir "$work/bin" -test.run "^$name\$" \
             -test.skip "${subtests:+^$name\$/^($subtests)\$}" -test.v &> "$log" || true
         case $(grep -Po "^--- \K(PASS|SKIP)(?=: $name )" "$log") in
-            PASS) result=pass ;;
+            PASS) has_passed_leaf "$log" && result=pass || result=skip ;;
             SKIP) result=skip ;;
             *) result=FAIL reason=$log ;;
         esac
