@@ -3,10 +3,12 @@
 //! A client sends a token as the metadata `token` or `authorization`. Without one, the common name of its certificate is the
 //! name of its user. What a user may do is decided in `model/src/authorize.rs`.
 
-use std::sync::{Arc, OnceLock};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use actors::{RequestError, Store};
 use anyhow::Result;
+use bcrypt::HashParts;
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap, HeaderValue};
@@ -22,6 +24,8 @@ use crate::config::AuthConfig;
 const TOKEN: &str = "token";
 /// The longest password that bcrypt can hash, bytes.
 const MAX_PASSWORD: usize = 72;
+/// The costs with which bcrypt computes a hash.
+const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 
 /// The common name of the client certificate, as an extension of a request. Only requests of listeners that require
 /// certificates have it (`--client-cert-auth`).
@@ -123,17 +127,11 @@ impl Authenticator {
         }
     }
 
-    /// Checks the password of a user. Also hashes for an unknown user, so that the duration does not show which names exist.
+    /// Checks the password of a user. Computes one hash in every case, so that the duration does not show which names exist.
     async fn check_password(&self, user: Option<&User>, password: String) -> Result<(), RequestError> {
-        static UNUSED: OnceLock<Bytes> = OnceLock::new();
-        let hash = user.filter(|user| !user.no_password).map(|user| user.password.clone());
-        let (has_password, cost) = (hash.is_some(), self.bcrypt_cost);
-        let matches = self.blocking(move || {
-            let unused = || UNUSED.get_or_init(|| bcrypt::hash("", cost).unwrap_or_default().into()).clone();
-            let hash = hash.unwrap_or_else(unused);
-            str::from_utf8(&hash).is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false))
-        });
-        match matches.await? && has_password {
+        let hash = hash_to_check(user, self.bcrypt_cost);
+        let matches = self.blocking(move || bcrypt::verify(password, &hash).unwrap_or(false));
+        match matches.await? && user.and_then(password_hash).is_some() {
             true => Ok(()),
             false if user.is_some_and(|user| user.no_password) => Err(CommandError::NoPasswordUser.into()),
             false => Err(CommandError::AuthFailed.into()),
@@ -166,6 +164,17 @@ impl Authenticator {
     }
 }
 
+/// The hash of a user's password; none if no password can match. As in etcd, an administrator can store any bytes as the hash.
+fn password_hash(user: &User) -> Option<&str> {
+    let hash = str::from_utf8(&user.password).ok().filter(|_| !user.no_password)?;
+    BCRYPT_COSTS.contains(&hash.parse::<HashParts>().ok()?.get_cost()).then_some(hash)
+}
+
+/// The hash of a user's password, or one that takes as long to check as a new one: its salt and its digest are zeros.
+fn hash_to_check(user: Option<&User>, cost: u32) -> String {
+    user.and_then(password_hash).map_or_else(|| format!("$2b${cost:02}${}", ".".repeat(53)), str::to_owned)
+}
+
 /// Makes the key that signs simple tokens, unless another member does that at the same time. Only `root` may, also in the
 /// name of another user.
 async fn set_token_key(store: &Store, revision: u64) -> Result<(), AuthenticationError> {
@@ -174,4 +183,35 @@ async fn set_token_key(store: &Store, revision: u64) -> Result<(), Authenticatio
     let change = AuthChange::SetTokenKey(Bytes::copy_from_slice(&random.expose()));
     let root = Caller::Client(Some(Arc::new(AuthInfo { user: "root".to_owned(), revision })));
     Ok(store.submit_for(root, Command::Auth(change)).await.map(drop)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(hash: impl Into<Bytes>) -> User {
+        User { password: hash.into(), ..User::default() }
+    }
+
+    /// bcrypt returns an error at once, and `Ok` only after all rounds of the cost.
+    #[test]
+    fn every_wrong_password_costs_one_hash() {
+        let hash = bcrypt::hash("secret", 5).unwrap();
+        let users = [
+            None,
+            Some(user(hash.clone())),
+            Some(User { no_password: true, ..user("") }),
+            Some(user("")),
+            Some(user("no hash")),
+            Some(user(vec![0xff; 60])),
+            Some(user(hash.replace("$05$", "$03$"))),
+            Some(user(hash.replace("$05$", "$32$"))),
+        ];
+        for user in users {
+            let checked = hash_to_check(user.as_ref(), 5);
+            assert_eq!(checked.parse::<HashParts>().unwrap().get_cost(), 5, "{user:?}");
+            assert!(!bcrypt::verify("", &checked).unwrap(), "{user:?}");
+        }
+        assert_eq!(hash_to_check(Some(&user(hash.clone())), 6), hash);
+    }
 }
