@@ -30,7 +30,9 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Authenticator, Context as ApiContext, Handlers, MemberInfo, RequestLimits};
+use crate::api::{
+    Authenticator, Context as ApiContext, Handlers, MemberInfo, RequestLimits, warn_of_lockouts,
+};
 #[cfg(feature = "dqlite")]
 use crate::cluster::{
     ClusterMember, GrowthRequest, IdlePeerPort, Members, become_member, discover, remove_deleted_member,
@@ -197,6 +199,7 @@ impl Server {
         }
         let stopping = CancellationToken::new();
         let (context, growth) = self.api_context(config, &stopping)?;
+        warn_of_lockouts(&self.store, &config.auth);
         let listeners = start_listeners(config, context, &stopping)?;
         let interrupted = CancellationToken::new();
         let result = {

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use journal::Reader;
-use model::{Event, KeyValue, Position, Revision, State, Value, ValueSource};
+use model::{Auth, Event, KeyValue, Position, Revision, State, Value, ValueSource};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 
@@ -29,6 +29,8 @@ pub struct SharedState {
     revision: AtomicI64,
     compact_revision: AtomicI64,
     is_auth_enabled: AtomicBool,
+    /// Users and roles of the state. A request finds its user here, without waiting for a write to the state.
+    pub(crate) auth: watch::Sender<Arc<Auth>>,
     /// Incremented when a batch could not be stored. Decisions of an earlier generation are void.
     generation: AtomicU64,
     /// Notifies tasks that wait for a revision.
@@ -53,6 +55,7 @@ impl SharedState {
             revision: AtomicI64::new(state.revision().0),
             compact_revision: AtomicI64::new(state.compact_revision().0),
             is_auth_enabled: AtomicBool::new(state.auth().enabled),
+            auth: watch::channel(Arc::clone(state.auth())).0,
             applied: watch::channel(state.revision()).0,
             state: RwLock::new(state),
             generation: AtomicU64::new(0),
@@ -94,6 +97,9 @@ impl SharedState {
     pub(crate) fn write<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.write();
         let result = change(&mut state);
+        if !Arc::ptr_eq(&self.auth.borrow(), state.auth()) {
+            self.auth.send_replace(Arc::clone(state.auth()));
+        }
         self.revision.store(state.revision().0, Release);
         self.compact_revision.store(state.compact_revision().0, Release);
         self.is_auth_enabled.store(state.auth().enabled, Release);

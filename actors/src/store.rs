@@ -12,7 +12,7 @@ use model::{
     Access, AlarmMember, Auth, AuthInfo, Caller, Command, CompactionHash, Event, HashKv, KeyValue, LeaseId,
     Limits, PairSink, RangeQuery, Revision, State, Txn, Value, validate,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::compaction::compactor::{Compactor, GetCompactionHash, WaitPurged};
@@ -268,7 +268,13 @@ impl Store {
     /// Users and roles.
     #[must_use]
     pub fn auth(&self) -> Arc<Auth> {
-        self.shared.read(|state| Arc::clone(state.auth()))
+        Arc::clone(&self.shared.auth.borrow())
+    }
+
+    /// Users and roles, now and after each change, also by another member or a snapshot.
+    #[must_use]
+    pub fn subscribe_to_auth(&self) -> watch::Receiver<Arc<Auth>> {
+        self.shared.auth.subscribe()
     }
 
     /// Whether requests need a user.

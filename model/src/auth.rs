@@ -44,6 +44,14 @@ pub struct User {
     pub roles: BTreeSet<String>,
 }
 
+impl User {
+    /// Whether the user has the role `root`, which permits everything.
+    #[must_use]
+    pub fn is_admin(&self) -> bool {
+        self.roles.contains(ROOT)
+    }
+}
+
 /// What a role may do with a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
@@ -192,7 +200,7 @@ impl Auth {
         match change {
             AuthChange::Enable => {
                 let root = self.users.get(ROOT).ok_or(CommandError::RootUserNotFound)?;
-                if !root.roles.contains(ROOT) {
+                if !root.is_admin() {
                     return Err(CommandError::RootRoleNotGranted);
                 }
                 // The revision stays. Earlier tokens become invalid, because the next login creates a new key.

@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 
-use crate::auth::ROOT;
 use crate::{
     Auth, AuthInfo, Caller, Command, CommandError, DeleteRange, KeyRange, LeaseId, Operation, Permission,
     PermissionKind, Put, Txn, User, key_after,
@@ -101,7 +100,7 @@ impl Check<'_> {
     fn check_admin(&self) -> Result<(), CommandError> {
         let client = self.client.filter(|client| !client.user.is_empty()).ok_or(CommandError::EmptyUser)?;
         let user = self.auth.users.get(&client.user).ok_or(CommandError::UserNotFound)?;
-        if user.roles.contains(ROOT) { Ok(()) } else { Err(CommandError::PermissionDenied) }
+        if user.is_admin() { Ok(()) } else { Err(CommandError::PermissionDenied) }
     }
 
     fn user(&self) -> Option<&User> {
@@ -153,7 +152,7 @@ impl Check<'_> {
         let user = self.user().ok_or(CommandError::PermissionDenied)?;
         let roles = user.roles.iter().filter_map(|role| self.auth.roles.get(role));
         let permissions = roles.flatten().filter(|permission| permission.permits(writes));
-        if user.roles.contains(ROOT) || covers(permissions, range) {
+        if user.is_admin() || covers(permissions, range) {
             return Ok(());
         }
         Err(CommandError::PermissionDenied)
@@ -218,6 +217,7 @@ mod tests {
 
     use super::*;
     use crate::AuthChange;
+    use crate::auth::ROOT;
 
     fn permission((key, range_end, kind): (u8, u8, u8)) -> Permission {
         let kind = PermissionKind::from_number(kind.into());

@@ -18,7 +18,7 @@ use thiserror::Error;
 use tokio::sync::Semaphore;
 
 use super::tokens::Tokens;
-use crate::config::AuthConfig;
+use crate::config::{AuthConfig, TokenFormat};
 
 /// The metadata with the token.
 const TOKEN: &str = "token";
@@ -164,6 +164,42 @@ impl Authenticator {
     }
 }
 
+/// Warns at the start and after each change if no administrator can log in on this member. etcd accepts such changes, so they
+/// cannot be rejected.
+pub(crate) fn warn_of_lockouts(store: &Store, config: &AuthConfig) {
+    // Root needs no password here, only a certificate of the authority.
+    if config.uses_common_names {
+        return;
+    }
+    let (mut changes, has_tokens) = (store.subscribe_to_auth(), config.tokens != TokenFormat::None);
+    changes.mark_changed();
+    tokio::spawn(async move {
+        while changes.changed().await.is_ok() {
+            let auth = Arc::clone(&changes.borrow_and_update());
+            if let Some(reason) = lockout(&auth, has_tokens) {
+                tracing::warn!(
+                    reason,
+                    "authentication is enabled, but no user with the role root can log in. To get back in, restart this \
+                     server with an https URL and --client-cert-auth, connect with a client certificate for CN=root, and add a \
+                     user with a password and the role root; see \"Root is locked out\" in SECURITY.md"
+                );
+            }
+        }
+    });
+}
+
+/// Why no administrator can log in with a password, if one has to.
+fn lockout(auth: &Auth, has_tokens: bool) -> Option<&'static str> {
+    if !auth.enabled {
+        return None;
+    }
+    if !has_tokens {
+        return Some("--auth-token is empty, so no password is accepted");
+    }
+    let has_password = auth.users.values().any(|user| user.is_admin() && password_hash(user).is_some());
+    (!has_password).then_some("each of these users has no password, or an empty or invalid hash of one")
+}
+
 /// The hash of a user's password; none if no password can match. As in etcd, an administrator can store any bytes as the hash.
 fn password_hash(user: &User) -> Option<&str> {
     let hash = str::from_utf8(&user.password).ok().filter(|_| !user.no_password)?;
@@ -191,6 +227,20 @@ mod tests {
 
     fn user(hash: impl Into<Bytes>) -> User {
         User { password: hash.into(), ..User::default() }
+    }
+
+    #[test]
+    fn one_administrator_with_a_password_prevents_a_lockout() {
+        let admin = |user| User { roles: ["root".to_owned()].into(), ..user };
+        let valid = user(bcrypt::hash("secret", 4).unwrap());
+        let users = [("root".to_owned(), admin(user(""))), ("alice".to_owned(), valid.clone())];
+        let mut auth = Auth { users: users.into(), ..Auth::default() };
+        assert_eq!(lockout(&auth, false), None, "not enabled");
+        auth.enabled = true;
+        assert!(lockout(&auth, true).is_some());
+        auth.users.insert("bob".to_owned(), admin(valid));
+        assert_eq!(lockout(&auth, true), None);
+        assert!(lockout(&auth, false).is_some());
     }
 
     /// bcrypt returns an error at once, and `Ok` only after all rounds of the cost.

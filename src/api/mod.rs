@@ -16,6 +16,6 @@ mod mux;
 mod pages;
 mod tokens;
 
-pub(crate) use authentication::Authenticator;
+pub(crate) use authentication::{Authenticator, warn_of_lockouts};
 pub(crate) use context::{Context, MemberInfo, RequestLimits};
 pub(crate) use mux::Handlers;

@@ -1,5 +1,6 @@
 //! Tests of the server binary through its flags, APIs and exit status.
 
+mod auth;
 mod basic;
 mod command_line;
 mod connections;

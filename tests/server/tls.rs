@@ -12,13 +12,13 @@ use crate::support::certificates::{Authority, Files, Identity};
 use crate::support::{Server, ServerCommand, data_dir, etcd_client, http_get};
 
 /// Creates or replaces the files of a server at `localhost`.
-fn write_files(directory: &TempDir, authority: &Authority) -> Files {
+pub(crate) fn write_files(directory: &TempDir, authority: &Authority) -> Files {
     let files = Files::in_directory(directory.path());
     files.write(authority, &authority.issue(&["localhost"]));
     files
 }
 
-fn start_with_tls(directory: &TempDir, files: &Files, flags: &[&str]) -> Server {
+pub(crate) fn start_with_tls(directory: &TempDir, files: &Files, flags: &[&str]) -> Server {
     tls_command(directory, files, flags).start()
 }
 
@@ -32,7 +32,7 @@ fn tls_command(directory: &TempDir, files: &Files, flags: &[&str]) -> ServerComm
 }
 
 /// Connects and sends a request: with TLS 1.3 the client learns only then that its certificate was rejected.
-async fn connect(
+pub(crate) async fn connect(
     server: &Server,
     authority: &Authority,
     identity: Option<&Identity>,
