@@ -3,6 +3,7 @@
 //! Each test ends with a check that no acknowledged write is lost, that all reads were linearizable, and that all
 //! members have the same data.
 
+mod auth;
 mod backups;
 mod clocks;
 mod crashes;
