@@ -151,8 +151,8 @@ impl Check<'_> {
         }
         let user = self.user().ok_or(CommandError::PermissionDenied)?;
         let roles = user.roles.iter().filter_map(|role| self.auth.roles.get(role));
-        let permissions = roles.flatten().filter(|permission| permission.permits(writes));
-        if user.is_admin() || covers(permissions, range) {
+        let find = |key: &[u8]| roles.clone().find_map(|role| permission_for(role, key, writes));
+        if user.is_admin() || covers(find, range) {
             return Ok(());
         }
         Err(CommandError::PermissionDenied)
@@ -187,25 +187,28 @@ impl Permission {
     }
 }
 
-/// Whether the ranges of permissions cover another one together. An empty range counts as its start, as in etcd.
-fn covers<'a>(granted: impl Iterator<Item = &'a Permission> + Clone, range: &KeyRange) -> bool {
+/// A permission of a role for this access to a key. The search begins with the nearest one before the key, so it does not take
+/// longer for a role with many separate ranges.
+fn permission_for<'a>(role: &'a [Permission], key: &[u8], writes: bool) -> Option<&'a Permission> {
+    let before = &role[..role.partition_point(|granted| granted.key.as_ref() <= key)];
+    before.iter().rfind(|granted| granted.permits(writes) && granted.contains(key))
+}
+
+/// Whether the permissions that `find` returns for single keys cover a range together. An empty range counts as its start, as in
+/// etcd.
+fn covers<'a>(find: impl Fn(&[u8]) -> Option<&'a Permission>, range: &KeyRange) -> bool {
     if let KeyRange::Single(key) = range {
-        return granted.into_iter().any(|granted| granted.contains(key));
+        return find(key).is_some();
     }
     // Everything before this key is covered.
     let mut reached = range.start().clone();
-    loop {
-        let mut furthest = None;
-        for granted in granted.clone().filter(|granted| granted.contains(&reached)) {
-            let Some(end) = granted.end() else { return true };
-            furthest = furthest.max(Some(end));
+    while let Some(granted) = find(&reached) {
+        match granted.end() {
+            Some(end) if range.end().is_none_or(|wanted| end < *wanted) => reached = end,
+            _ => return true,
         }
-        let Some(furthest) = furthest else { return false };
-        if range.end().is_some_and(|end| furthest >= *end) {
-            return true;
-        }
-        reached = furthest;
     }
+    false
 }
 
 #[cfg(test)]
@@ -237,13 +240,14 @@ mod tests {
             granted in vec((2..8_u8, 0..8_u8, 0..3_u8).prop_map(permission), 0..5),
             (start, end) in (2..8_u8, 1..9_u8),
         ) {
-            let granted: Vec<_> = granted.into_iter().filter(Permission::is_valid).collect();
+            let mut granted: Vec<_> = granted.into_iter().filter(Permission::is_valid).collect();
+            granted.sort_by(|one, other| one.key.cmp(&other.key));
             let range = KeyRange::new(Bytes::from(vec![start]), Bytes::from(vec![if end == 1 { 0 } else { end }]));
             prop_assume!(!range.is_empty());
             let keys = (2..=9_u8).flat_map(|first| [vec![first], vec![first, 0]]);
             let mut keys = keys.filter(|key| range.contains(key));
-            let expected = keys.all(|key| granted.iter().any(|granted| granted.contains(&key)));
-            prop_assert_eq!(covers(granted.iter(), &range), expected);
+            let expected = keys.all(|key| granted.iter().any(|granted| granted.permits(true) && granted.contains(&key)));
+            prop_assert_eq!(covers(|key| permission_for(&granted, key, true), &range), expected);
         }
     }
 

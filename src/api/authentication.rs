@@ -94,7 +94,10 @@ impl Authenticator {
         auth: &Auth,
     ) -> Result<Option<Arc<AuthInfo>>, CommandError> {
         if let Some(token) = &credentials.token {
-            let token = token.to_str().ok().map(|token| token.strip_prefix("Bearer ").unwrap_or(token));
+            // Faster than `to_str`, which checks one byte at a time.
+            let token = str::from_utf8(token.as_bytes())
+                .ok()
+                .map(|token| token.strip_prefix("Bearer ").unwrap_or(token));
             let client = token.and_then(|token| self.tokens.verify(token, auth));
             return client.map(Some).ok_or(CommandError::InvalidAuthToken);
         }

@@ -23,7 +23,7 @@ use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation, decode, encode,
 };
 use model::{Auth, AuthInfo, CommandError};
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{AuthConfig, JwtConfig, TokenFormat};
@@ -32,13 +32,15 @@ use crate::config::{AuthConfig, JwtConfig, TokenFormat};
 const MAX_VERIFIED: usize = 10_000;
 /// How long a token without an expiry is remembered.
 const REMEMBERED: Duration = Duration::from_secs(300);
+/// A use extends a simple token by this much more than its TTL, so that most uses have nothing to write. etcd's live up to a second longer.
+const SLACK: Duration = Duration::from_millis(100);
 
 /// Issues and verifies tokens.
 pub(crate) struct Tokens {
     format: Format,
     ttl: Duration,
     /// Tokens that were verified before, because a signature takes longer to verify than a key to read.
-    verified: Mutex<HashMap<String, Verified>>,
+    verified: RwLock<HashMap<String, Verified>>,
 }
 
 enum Format {
@@ -83,7 +85,7 @@ impl Tokens {
             TokenFormat::Simple => Format::Simple,
             TokenFormat::Jwt(jwt) => read_keys(jwt).context("--auth-token")?,
         };
-        Ok(Self { format, ttl: config.token_ttl, verified: Mutex::default() })
+        Ok(Self { format, ttl: config.token_ttl, verified: RwLock::default() })
     }
 
     /// Whether tokens need [`Auth::token_key`].
@@ -118,16 +120,18 @@ impl Tokens {
     /// The client that a token belongs to; none if the token is invalid or has expired.
     pub(super) fn verify(&self, token: &str, auth: &Auth) -> Option<Arc<AuthInfo>> {
         let (now, simple) = (Instant::now(), self.are_simple());
-        let mut verified = self.verified.lock();
-        let known = verified.get_mut(token).filter(|known| known.expires > now);
+        let verified = self.verified.read();
+        let known = verified.get(token).filter(|known| known.expires > now);
         let in_use = known.is_some();
         if let Some(known) = known
             && known.changes == auth.changes
         {
-            if simple {
-                known.expires = now + self.ttl;
+            let (client, is_due) = (Arc::clone(&known.client), simple && known.expires < now + self.ttl);
+            drop(verified);
+            if is_due && let Some(known) = self.verified.write().get_mut(token) {
+                known.expires = now + self.ttl + SLACK;
             }
-            return Some(Arc::clone(&known.client));
+            return Some(client);
         }
         drop(verified);
         let claims = self.decode(token, auth, in_use)?;
@@ -141,7 +145,7 @@ impl Tokens {
             }
         };
         let client = Arc::new(AuthInfo { user: claims.username, revision });
-        verified = self.verified.lock();
+        let mut verified = self.verified.write();
         if verified.len() >= MAX_VERIFIED {
             verified.retain(|_, known| known.expires > now);
             if verified.len() >= MAX_VERIFIED {
@@ -304,10 +308,21 @@ mod tests {
         for (left, changes) in [(tokens.ttl / 2, 0), (tokens.ttl / 2, 1), (Duration::ZERO, 0)] {
             let (now, client) =
                 (Instant::now(), Arc::new(AuthInfo { user: "alice".to_owned(), revision: 0 }));
-            tokens.verified.lock().insert(old.clone(), Verified { client, changes, expires: now + left });
+            tokens.verified.write().insert(old.clone(), Verified { client, changes, expires: now + left });
             assert_eq!(tokens.verify(&old, &auth).is_some(), !left.is_zero());
-            assert_eq!(tokens.verified.lock()[&old].expires >= now + tokens.ttl, !left.is_zero());
+            assert_eq!(tokens.verified.read()[&old].expires >= now + tokens.ttl, !left.is_zero());
         }
+    }
+
+    #[test]
+    fn requests_with_a_token_in_use_do_not_exclude_each_other() {
+        let tokens = simple_tokens();
+        let client = Arc::new(AuthInfo { user: "alice".to_owned(), revision: 1 });
+        let expires = Instant::now() + 2 * tokens.ttl;
+        tokens.verified.write().insert("token".to_owned(), Verified { client, changes: 0, expires });
+        let other_request = tokens.verified.read();
+        assert!(tokens.verify("token", &Auth::default()).is_some());
+        assert_eq!(other_request["token"].expires, expires);
     }
 
     #[test]
