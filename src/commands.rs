@@ -5,7 +5,7 @@
 //! the crate `journal`, because they need only the log; `recover`, `rejoin` and the restore of a cluster are in
 //! `cluster/disaster_recovery.rs`.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, ErrorKind, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -31,6 +31,9 @@ use crate::{member_commands, tcp_proxy};
 
 /// How much the newest revision grows if data are lost. etcd's guide to disaster recovery has the same number.
 const SALVAGE_BUMP: u64 = 1_000_000_000;
+
+/// The most warnings that an import prints about one read.
+const MAX_WARNINGS: usize = 100;
 
 /// The certificates of the etcd that kubeadm runs.
 const KUBEADM_PKI: &str = "/etc/kubernetes/pki/etcd";
@@ -199,9 +202,10 @@ fn import(flags: &ImportFlags) -> Result<()> {
         None => {
             let found = journal::import::find(&flags.sources, &how)?;
             println!("found the data of {} in {}", found.product, found.source.path().display());
-            for warning in &found.warnings {
-                eprintln!("warning: {warning}");
+            if let Some((term, index)) = found.last_entry {
+                println!("last entry of its Raft log: term {term}, index {index}");
             }
+            print_warnings(&found.warnings);
             import_source(found.source.as_ref(), flags)?;
             found.source.path().to_owned()
         }
@@ -240,19 +244,20 @@ fn import_source(source: &dyn Source, flags: &ImportFlags) -> Result<()> {
         options.without_history = true;
     }
     if flags.dry_run {
-        return dry_run(&source, target, options);
+        return dry_run(&source, flags, options);
     }
     let imported = create_data_dir(target, &target.data_dir, |data_dir| {
         journal::import_from(&source, data_dir, options)
     })?;
     source.bar.finish_and_clear();
     println!("imported to {}", target.data_dir.display());
-    print_summary(&imported);
+    source.print_report(&imported, flags);
     Ok(())
 }
 
 /// Imports to a temporary directory, and checks that the data directory could take the result.
-fn dry_run(source: &WithProgress<'_>, target: &TargetFlags, options: RestoreOptions) -> Result<()> {
+fn dry_run(source: &WithProgress<'_>, flags: &ImportFlags, options: RestoreOptions) -> Result<()> {
+    let target = &flags.target;
     journal::require_empty(&target.data_dir)?;
     // Measured first, because the temporary directory may be on the same disk.
     let free = std::path::absolute(&target.data_dir)?.ancestors().find_map(free_disk_space);
@@ -264,7 +269,7 @@ fn dry_run(source: &WithProgress<'_>, target: &TargetFlags, options: RestoreOpti
         journal::import_from(source, data_dir, options).inspect(|_| log = size_of_files(data_dir))
     })?;
     source.bar.finish_and_clear();
-    print_summary(&imported);
+    source.print_report(&imported, flags);
     // Beside the log on SQLite, there is first a copy of the source, and then the log of a member.
     let member = if belongs_to_member(scratch.path())? { size_of_files(scratch.path()) } else { 0 };
     let needed = log + member.max(source.scratch_bytes.get());
@@ -283,12 +288,22 @@ fn size_of_files(directory: &Path) -> u64 {
     entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum()
 }
 
-/// Counts the events of a datastore on the terminal, if there is one.
+/// Prints the first warnings: a damaged file can cause thousands.
+fn print_warnings(warnings: &[String]) {
+    warnings.iter().take(MAX_WARNINGS).for_each(|warning| eprintln!("warning: {warning}"));
+    if warnings.len() > MAX_WARNINGS {
+        eprintln!("warning: {} more", warnings.len() - MAX_WARNINGS);
+    }
+}
+
+/// Shows the progress of a read on the terminal, if there is one, and keeps what the report needs.
 struct WithProgress<'a> {
     source: &'a dyn Source,
     bar: ProgressBar,
     /// The size of the temporary files after the read.
     scratch_bytes: Cell<u64>,
+    /// The result of the read.
+    state: OnceCell<SourceState>,
 }
 
 impl<'a> WithProgress<'a> {
@@ -298,7 +313,40 @@ impl<'a> WithProgress<'a> {
             ProgressBar::new_spinner().with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
         // The checks at the end count nothing.
         bar.enable_steady_tick(Duration::from_millis(100));
-        Self { source, bar, scratch_bytes: Cell::default() }
+        Self { source, bar, scratch_bytes: Cell::default(), state: OnceCell::new() }
+    }
+
+    /// Replaces the spinner by a bar, if the datastore knows its length.
+    fn show_bar(&self) {
+        let style =
+            ProgressStyle::with_template("{spinner} {wide_bar} {human_pos} of {human_len} events, {elapsed}");
+        if let (Some(total), Ok(style)) = (self.source.count_events(), style) {
+            self.bar.set_length(total);
+            self.bar.set_style(style);
+        }
+    }
+
+    /// Prints what was imported, and what was not.
+    fn print_report(&self, imported: &Verification, flags: &ImportFlags) {
+        print_summary(imported);
+        let Some(SourceState { auth, omissions, newest_revision, .. }) = self.state.get() else { return };
+        let authentication = match auth.enabled {
+            true => "enabled",
+            false if flags.without_auth => "disabled (--without-auth)",
+            false => "disabled",
+        };
+        println!(
+            "users: {}\nroles: {}\nauthentication: {authentication}",
+            auth.users.len(),
+            auth.roles.len()
+        );
+        for (kind, rows) in &omissions.own_rows {
+            println!("rows left out ({kind}): {rows}");
+        }
+        print_warnings(&omissions.warnings);
+        if flags.salvage {
+            println!("salvaged up to revision {}, without history", newest_revision.0);
+        }
     }
 }
 
@@ -309,11 +357,14 @@ impl Source for WithProgress<'_> {
 
     fn read(&self, scratch: &Path, sink: EventSink<'_>) -> Result<SourceState, OpenError> {
         let state = self.source.read(scratch, &mut |event| {
+            if self.bar.position() == 0 && !self.bar.is_hidden() {
+                self.show_bar();
+            }
             self.bar.inc(1);
             sink(event)
-        });
+        })?;
         self.scratch_bytes.set(size_of_files(scratch));
-        state
+        Ok(self.state.get_or_init(|| state).clone())
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use bytes::Bytes;
 use journal::import::Options;
-use journal::{EventSink, OpenError, Source, SourceState, new_lease};
+use journal::{EventSink, Omissions, OpenError, Source, SourceState, new_lease};
 use model::{Event, LeaseId, Position, Revision, Version};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -172,6 +172,7 @@ impl<'a> Endpoint<'a> {
             leases,
             alarms: Vec::new(),
             auth: Arc::default(),
+            omissions: Omissions::default(),
         })
     }
 

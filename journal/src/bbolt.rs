@@ -13,6 +13,8 @@
 //! The headers of all elements follow, and then their keys and values. The format is that of `page.go` and `meta.go` in
 //! bbolt 1.4 (`internal/common`).
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Error, ErrorKind, Write};
 use std::os::unix::fs::FileExt as _;
@@ -242,6 +244,8 @@ pub(crate) struct Database {
     layout: Layout,
     /// Whether to skip damaged pages. A damaged page is an error otherwise.
     pub(crate) skips_damage: bool,
+    /// The damage that was skipped.
+    pub(crate) skipped: RefCell<BTreeSet<String>>,
 }
 
 /// Receives pairs.
@@ -274,7 +278,7 @@ impl Database {
         let layout = Layout { root: u64_at(newest, 16), pages: u64_at(newest, 40) };
         match layout.pages.checked_mul(page_size).filter(|_| page_size >= 512) {
             Some(needed) if needed <= length => {
-                Ok(Some(Self { file, page_size, layout, skips_damage: false }))
+                Ok(Some(Self { file, page_size, layout, skips_damage: false, skipped: RefCell::default() }))
             }
             _ => Err(invalid(format!("the file was cut: it has {length} bytes"))),
         }
@@ -320,7 +324,9 @@ impl Database {
                     pages_left = pages_left.checked_sub(1).ok_or_else(|| invalid("pages form a circle"))?;
                     path.push((child, 0));
                 }
-                Err(error) if self.skips_damage && error.kind() == ErrorKind::InvalidData => {}
+                Err(error) if self.skips_damage && error.kind() == ErrorKind::InvalidData => {
+                    self.skipped.borrow_mut().insert(error.to_string());
+                }
                 Err(error) => return Err(error),
             }
         }

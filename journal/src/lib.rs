@@ -52,7 +52,7 @@ pub use log::{
 };
 pub use log_copy::LogCopy;
 pub use snapshot::Snapshot;
-pub use source::{EventSink, Source, SourceState, new_lease};
+pub use source::{EventSink, Omissions, Source, SourceState, new_lease};
 pub use sqlite::{
     Problem, RestoreOptions, SqliteJournal, SqliteOptions, Verification, import_from, read_events,
     require_empty, restore, verify,

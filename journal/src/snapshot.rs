@@ -30,7 +30,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::auth::{StoredRole, StoredUser, replayed_auth, roles, users};
 use crate::bbolt::{Database, Layout, Visit, Writer};
-use crate::source::{EventSink, Source, SourceState, new_lease};
+use crate::source::{EventSink, Omissions, Source, SourceState, new_lease};
 use crate::{OpenError, ReadError};
 
 const ALARMS: &str = "alarm";
@@ -256,6 +256,16 @@ impl SnapshotFile {
         self.database.for_each(bucket, visit).map(drop).map_err(|error| read_error(&self.path, error))
     }
 
+    /// The damage that was skipped so far.
+    pub(crate) fn omissions(&self) -> Omissions {
+        let describe =
+            |reason| format!("{}; the keys there are lost", OpenError::corrupt(&self.path, reason));
+        Omissions {
+            warnings: self.database.skipped.take().into_iter().map(describe).collect(),
+            ..Omissions::default()
+        }
+    }
+
     /// Rejects the data of a newer etcd, of which unknown parts would be lost. Releases before 3.6 store no version.
     fn check_storage_version(&self) -> Result<(), OpenError> {
         let mut version = None;
@@ -373,7 +383,17 @@ impl Source for SnapshotFile {
             leases: self.leases.clone(),
             alarms: self.alarms.clone(),
             auth: Arc::clone(&self.auth),
+            omissions: self.omissions(),
         })
+    }
+
+    fn count_events(&self) -> Option<u64> {
+        let mut count = 0;
+        let counted = self.for_each_pair(KEYS, &mut |_, _| {
+            count += 1;
+            Ok(())
+        });
+        counted.ok().map(|()| count)
     }
 }
 

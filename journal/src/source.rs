@@ -1,5 +1,6 @@
 //! What a restore and an import read: the content of a datastore as events, leases, alarms and users.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,6 +24,11 @@ pub trait Source {
     /// # Errors
     /// The datastore is damaged or in use, or has something that Taffrail does not support, or `sink` fails.
     fn read(&self, scratch: &Path, sink: EventSink<'_>) -> Result<SourceState, OpenError>;
+
+    /// About how many events there are, to show the progress. Some datastores know it only once `read` has passed the first.
+    fn count_events(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Everything in a datastore but the events.
@@ -38,6 +44,17 @@ pub struct SourceState {
     pub alarms: Vec<AlarmMember>,
     /// Users and roles.
     pub auth: Arc<Auth>,
+    /// What was not passed on.
+    pub omissions: Omissions,
+}
+
+/// What a datastore has, or had, beside its events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Omissions {
+    /// The number of rows that the old server made for itself, by kind.
+    pub own_rows: BTreeMap<&'static str, u64>,
+    /// Damage that did not end the read, and what it has cost.
+    pub warnings: Vec<String>,
 }
 
 /// A lease with its whole TTL from now on, as after a restore of etcd: its client could not keep it alive.

@@ -13,8 +13,8 @@ use common::{
 };
 use flate2::read::GzDecoder;
 use journal::{
-    EventSink, Journal, OpenError, Reader, RestoreError, RestoreOptions, Source, SourceState, SqliteJournal,
-    SqliteOptions, import_from, restore, verify,
+    EventSink, Journal, Omissions, OpenError, Reader, RestoreError, RestoreOptions, Source, SourceState,
+    SqliteJournal, SqliteOptions, import_from, restore, verify,
 };
 use model::{Alarm, Effect, Event, LeaseId, Position, Revision, Version};
 use rusqlite::Connection;
@@ -202,6 +202,7 @@ impl Source for Forged {
             leases: Vec::new(),
             alarms: Vec::new(),
             auth: Arc::default(),
+            omissions: Omissions::default(),
         })
     }
 }

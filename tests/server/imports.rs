@@ -377,6 +377,7 @@ fn skips_damaged_pages_of_etcd_on_request() {
     assert!(!succeeded && output.contains(&place) && output.contains("--salvage"), "{output}");
     let (succeeded, output) = import("salvaged", &["--salvage"]);
     assert!(succeeded && output.contains("newest revision: 1000000474"), "{output}");
+    assert!(output.contains(&place) && output.contains("the keys there are lost"), "{output}");
 }
 
 /// Also from a release of Dqlite whose snapshots have a write-ahead log.
@@ -466,10 +467,46 @@ fn reports_damage_and_takes_what_is_left() {
 
     damage(&source.join("open-3"), 100_000);
     let (succeeded, output) = import("damaged", &[]);
-    let place = "open-3 is corrupt: a batch of entries is unreadable, but there is a later one at byte ";
+    let place = "open-3 is corrupt: at byte 94760: a batch of entries is unreadable, but there is a later one at byte ";
     assert!(!succeeded && output.contains(place) && output.contains("--salvage"), "{output}");
     let (succeeded, output) = import("salvaged", &["--salvage"]);
     assert!(succeeded && output.contains("newest revision: 1000000"), "{output}");
+    assert!(output.contains(place) && output.contains("salvaged up to revision 4"), "{output}");
+}
+
+#[cfg(feature = "dqlite")]
+#[test]
+fn salvages_k8s_dqlite_without_its_identity() {
+    let home = TempDir::new().expect("a directory");
+    let source = unpack("dqlite-1.18.7-killed", home.path());
+    std::fs::remove_file(source.join("info.yaml")).expect("removed");
+    require_damage(&source, "info.yaml", 479);
+}
+
+/// Requires that an import names the damage, and that `--salvage` names it, too, and reaches this revision.
+fn require_damage(source: &Path, place: &str, revision: i64) {
+    let home = TempDir::new().expect("a directory");
+    let data_dir = home.path().join("data");
+    let (succeeded, output) = import(source, &data_dir, &[]);
+    assert!(!succeeded && output.contains(place) && output.contains("--salvage"), "{place}: {output}");
+    let (succeeded, output) = import(source, &data_dir, &["--salvage"]);
+    let salvaged = format!("salvaged up to revision {revision},");
+    assert!(succeeded && output.contains(place) && output.contains(&salvaged), "{place}: {output}");
+}
+
+#[test]
+fn reports_users_omitted_rows_and_the_last_entry() {
+    let home = TempDir::new().expect("a directory");
+    let dqlite = ("dqlite-1.18.7-clean", "last entry of its Raft log: term 1, index 484\n");
+    let others = [
+        ("etcd-auth", "users: 1\nroles: 0\nauthentication: enabled\n"),
+        ("kine-0.17.6-killed", "rows left out (bookkeeping): 1\nrows left out (health): 1\n"),
+    ];
+    for (name, report) in others.into_iter().chain(cfg!(feature = "dqlite").then_some(dqlite)) {
+        let (succeeded, output) =
+            import(&unpack(name, home.path()), &home.path().join("data"), &["--dry-run"]);
+        assert!(succeeded && output.contains(report), "{output}");
+    }
 }
 
 #[test]
@@ -481,7 +518,9 @@ fn salvages_a_damaged_database() {
     damage(&source.join("server/db/state.db"), 50 * 4096);
     let (succeeded, output) = import("damaged", &[]);
     assert!(!succeeded && output.contains("page 51") && output.contains("--salvage"), "{output}");
+    assert!(output.contains("at byte 204800 "), "{output}");
     let (succeeded, output) = import("salvaged", &["--salvage"]);
+    assert!(output.contains("page 51") && output.contains("the revisions from "), "{output}");
     assert!(succeeded && output.contains("newest revision: 1000000474"), "{output}");
 }
 

@@ -7,12 +7,12 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use dqlite::store::{DataDirectory, RaftFiles};
+use dqlite::store::{DataDirectory, RaftFiles, StoreError};
 
-use super::kine::read_table;
-use super::{Member, in_use};
+use super::kine::Table;
+use super::{Findings, Member, in_use};
 use crate::OpenError;
 use crate::source::{EventSink, Source, SourceState};
 
@@ -23,9 +23,7 @@ const LOCK_FILE: &str = "dqlite-lock";
 
 /// The data directory of a stopped member.
 struct DqliteDirectory {
-    path: PathBuf,
-    /// Whether to take what comes before lost entries.
-    salvage: bool,
+    table: Table,
     /// Keeps the member from starting.
     _lock: Option<File>,
 }
@@ -35,19 +33,35 @@ pub(super) fn open(path: &Path, salvage: bool) -> Result<Member, OpenError> {
     let lock_file = path.join(LOCK_FILE);
     let lock = if lock_file.exists() { Some(in_use::lock(&lock_file)?) } else { None };
     in_use::require_unused(path)?;
-    let (own, members) = DataDirectory::peek(path).map_err(|error| OpenError::io(path, error))?;
+    let mut findings = Findings::new(salvage);
+    let (own, members) = match DataDirectory::peek(path) {
+        Ok((own, members)) => (Some(own), members),
+        Err(StoreError::Io { path, source }) if source.kind() == ErrorKind::PermissionDenied => {
+            return Err(OpenError::io(&path, source));
+        }
+        Err(error) => {
+            let consequence = "if the cluster has other members, they may have newer writes";
+            findings.damage(OpenError::corrupt(path, error.to_string()), consequence)?;
+            (None, Vec::new())
+        }
+    };
     let last = RaftFiles::last_entry(path).map_err(|error| OpenError::io(path, error))?;
     Ok(Member {
-        id: own.id,
+        id: own.map(|own| own.id),
         last: (last.term, last.index),
         members: members.into_iter().map(|member| (member.id, member.address)).collect(),
-        source: Box::new(DqliteDirectory { path: path.to_owned(), salvage, _lock: lock }),
+        warnings: findings.warnings,
+        source: Box::new(DqliteDirectory { table: Table::new(path, salvage), _lock: lock }),
     })
 }
 
 impl Source for DqliteDirectory {
     fn path(&self) -> &Path {
-        &self.path
+        &self.table.path
+    }
+
+    fn count_events(&self) -> Option<u64> {
+        self.table.rows.get()
     }
 
     fn read(&self, scratch: &Path, sink: EventSink<'_>) -> Result<SourceState, OpenError> {
@@ -58,26 +72,31 @@ impl Source for DqliteDirectory {
                 .map(|(file, _)| file)
                 .map_err(|error| error.error)
         };
-        let mut files = RaftFiles::read(&self.path, &create).map_err(|error| {
-            OpenError::io(if error.kind() == ErrorKind::StorageFull { scratch } else { &self.path }, error)
+        let mut files = RaftFiles::read(self.path(), &create).map_err(|error| {
+            OpenError::io(if error.kind() == ErrorKind::StorageFull { scratch } else { self.path() }, error)
         })?;
-        if files.is_cut && !self.salvage {
-            return Err(match files.damage.first() {
-                Some(damage) => {
-                    OpenError::corrupt(&damage.path, format!("{} at byte {}", damage.reason, damage.offset))
-                }
-                None => OpenError::corrupt(&self.path, "the newest snapshot is incomplete"),
-            });
+        let mut findings = Findings::new(self.table.salvage);
+        for damage in &files.damage {
+            let error =
+                OpenError::corrupt(&damage.path, format!("at byte {}: {}", damage.offset, damage.reason));
+            match files.is_cut {
+                true => findings.damage(error, "the newest writes are lost")?,
+                false => findings.warnings.push(format!("{error}; the other files have all writes")),
+            }
+        }
+        if files.is_cut && files.damage.is_empty() {
+            let error = OpenError::corrupt(self.path(), "the newest snapshot is incomplete");
+            findings.damage(error, "the newest writes are lost")?;
         }
         let Some(database) = files.databases.remove(DATABASE) else {
             return Err(OpenError::unsupported(
-                &self.path,
+                self.path(),
                 format!("a directory of Dqlite without the database `{DATABASE}`"),
             ));
         };
         // There may be files of damaged snapshots beside it, so the name comes from the open file.
         let name = std::fs::read_link(format!("/proc/self/fd/{}", database.as_raw_fd()));
         let name = name.map_err(|error| OpenError::io(scratch, error))?;
-        read_table(&name, &self.path, self.salvage, sink)
+        self.table.read(&name, findings, sink)
     }
 }

@@ -83,7 +83,7 @@ pub(super) fn open(path: &Path, options: &Options<'_>) -> Result<Member, OpenErr
         commands.extend((options.parse_request)(entry.data));
     }
     let source = EtcdDirectory { path: path.to_owned(), database, commands, _lock: lock };
-    Ok(Member { id: log.member_id, last, members, source: Box::new(source) })
+    Ok(Member { id: Some(log.member_id), last, members, warnings: Vec::new(), source: Box::new(source) })
 }
 
 impl Source for EtcdDirectory {
@@ -128,7 +128,12 @@ impl Source for EtcdDirectory {
             leases: state.leases().into_values().collect(),
             alarms: state.alarms().iter().copied().collect(),
             auth: Arc::clone(state.auth()),
+            omissions: self.database.omissions(),
         })
+    }
+
+    fn count_events(&self) -> Option<u64> {
+        Some(self.database.count_events()? + self.commands.len() as u64)
     }
 }
 

@@ -12,7 +12,8 @@
 //!
 //! The format is that of `pkg/drivers/generic` in kine 0.1 to 0.17, and of `pkg/kine` in k8s-dqlite 1.0 to 1.8.
 
-use std::collections::{BTreeSet, HashMap};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,9 +23,10 @@ use model::{Event, LeaseId, Position, Revision, Version};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _, Result, Row};
 
+use super::Findings;
 use super::in_use::require_closed_database;
 use crate::OpenError;
-use crate::source::{EventSink, Source, SourceState, new_lease};
+use crate::source::{EventSink, Omissions, Source, SourceState, new_lease};
 use crate::sqlite::open_error;
 
 /// The schema versions of kine (always 0) and of k8s-dqlite (0 before 1.1, 1 before 1.7, 1.0 as `1 << 16` since then).
@@ -40,31 +42,33 @@ const HEALTH_KEY: &[u8] = b"/registry/health";
 const GAP_PREFIX: &[u8] = b"gap-";
 
 /// The SQLite database of a stopped kine or k3s.
-pub(super) struct KineDatabase {
-    pub(super) path: PathBuf,
-    /// Whether to skip damaged rows.
-    pub(super) salvage: bool,
-}
+pub(super) struct KineDatabase(pub(super) Table);
 
 impl Source for KineDatabase {
     fn path(&self) -> &Path {
-        &self.path
+        &self.0.path
     }
 
     /// Reads a copy, since SQLite writes files beside a database that it opens. The newest rows may be only in the
     /// write-ahead log, also after kine was stopped cleanly.
     fn read(&self, scratch: &Path, sink: EventSink<'_>) -> Result<SourceState, OpenError> {
-        require_closed_database(&self.path)?;
+        let path = self.path();
+        require_closed_database(path)?;
         let copy = scratch.join("kine.db");
-        copy_file(&self.path, &copy)?;
-        let mut wal = self.path.clone().into_os_string();
+        copy_file(path, &copy)?;
+        let mut wal = path.to_owned().into_os_string();
         wal.push("-wal");
         if Path::new(&wal).exists() {
             copy_file(Path::new(&wal), &scratch.join("kine.db-wal"))?;
         }
         // A server that was started meanwhile may have changed the files between the copies.
-        require_closed_database(&self.path)?;
-        read_table(&copy, &self.path, self.salvage, sink)
+        require_closed_database(path)?;
+        let findings = Findings::new(self.0.salvage);
+        self.0.read(&copy, findings, sink)
+    }
+
+    fn count_events(&self) -> Option<u64> {
+        self.0.rows.get()
     }
 }
 
@@ -74,32 +78,54 @@ fn copy_file(from: &Path, to: &Path) -> Result<(), OpenError> {
         .map_err(|error| OpenError::io(if error.kind() == ErrorKind::StorageFull { to } else { from }, error))
 }
 
-/// Reads the table from a database that may be changed. `source` is the original, for messages. With `salvage`, skips what is
-/// damaged.
-pub(super) fn read_table(
-    database: &Path,
-    source: &Path,
-    salvage: bool,
-    sink: EventSink<'_>,
-) -> Result<SourceState, OpenError> {
-    let sqlite_error = |error| open_error(source, error);
-    let database = Connection::open(database).map_err(sqlite_error)?;
-    check_schema(&database, source)?;
-    if !salvage {
-        check_structure(&database, source)?;
+/// The table of a datastore.
+pub(super) struct Table {
+    /// The datastore, for messages.
+    pub(super) path: PathBuf,
+    /// Whether to skip what is damaged.
+    pub(super) salvage: bool,
+    /// Known once the read has begun.
+    pub(super) rows: Cell<Option<u64>>,
+}
+
+impl Table {
+    pub(super) fn new(path: &Path, salvage: bool) -> Self {
+        Self { path: path.to_owned(), salvage, rows: Cell::default() }
     }
-    let mut history = History::new(&database).map_err(sqlite_error)?;
-    let mut last = 0;
-    loop {
-        match read_rows(&database, &mut last, &mut history, sink) {
-            Ok(read) => {
-                read.map_err(|error| OpenError::io(source, error))?;
-                return Ok(history.finish());
+
+    /// Reads the table from a copy of the database, which may be changed.
+    pub(super) fn read(
+        &self,
+        copy: &Path,
+        mut findings: Findings,
+        sink: EventSink<'_>,
+    ) -> Result<SourceState, OpenError> {
+        let source = &self.path;
+        let sqlite_error = |error| open_error(source, error);
+        let database = Connection::open(copy).map_err(sqlite_error)?;
+        check_schema(&database, source)?;
+        check_structure(&database, source)
+            .or_else(|error| findings.damage(error, "keys may be wrong or missing"))?;
+        let rows = database.query_row("SELECT count(*) FROM kine", (), |row| row.get(0));
+        self.rows.set(rows.ok().map(i64::unsigned_abs));
+        let mut history = History::new(&database).map_err(sqlite_error)?;
+        let mut last = 0;
+        loop {
+            match read_rows(&database, &mut last, &mut history, sink) {
+                Ok(read) => {
+                    read.map_err(|error| OpenError::io(source, error))?;
+                    return Ok(history.finish(findings.warnings));
+                }
+                Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
+                    let first = last.saturating_add(1);
+                    last = skip_damage(&database, last);
+                    findings.damage(
+                        sqlite_error(error),
+                        &format!("the revisions from {first} to {last} are lost"),
+                    )?;
+                }
+                Err(error) => return Err(sqlite_error(error)),
             }
-            Err(error) if salvage && error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
-                last = skip_damage(&database, last);
-            }
-            Err(error) => return Err(sqlite_error(error)),
         }
     }
 }
@@ -166,11 +192,20 @@ fn check_schema(database: &Connection, source: &Path) -> Result<(), OpenError> {
 
 /// Lets SQLite check all pages. It names the first damaged one.
 fn check_structure(database: &Connection, source: &Path) -> Result<(), OpenError> {
+    let sqlite_error = |error| open_error(source, error);
     let found = database.query_row("PRAGMA quick_check(1)", (), |row| row.get::<_, String>(0));
-    match found.map_err(|error| open_error(source, error))? {
-        text if text == "ok" => Ok(()),
-        text => Err(OpenError::corrupt(source, text.replace('\n', " "))),
+    let found = found.map_err(sqlite_error)?;
+    if found == "ok" {
+        return Ok(());
     }
+    let reason = found.trim_start_matches("*** in database main ***\n").replace('\n', " ");
+    let mut words = reason.split([' ', ':']).skip_while(|word| !word.eq_ignore_ascii_case("page"));
+    let Some(Ok(page @ 1..)) = words.nth(1).map(str::parse::<u32>) else {
+        return Err(OpenError::corrupt(source, reason));
+    };
+    let size = database.pragma_query_value(None, "page_size", |row| row.get::<_, u32>(0));
+    let offset = u64::from(page - 1) * u64::from(size.map_err(sqlite_error)?);
+    Err(OpenError::corrupt(source, format!("at byte {offset} of the database: {reason}")))
 }
 
 /// Converts rows to events.
@@ -181,6 +216,7 @@ struct History {
     /// The versions of the keys that exist. The table has none.
     versions: HashMap<Bytes, i64>,
     ttls: BTreeSet<i64>,
+    own_rows: BTreeMap<&'static str, u64>,
 }
 
 impl History {
@@ -207,6 +243,7 @@ impl History {
             newest_revision,
             versions: HashMap::new(),
             ttls: BTreeSet::new(),
+            own_rows: BTreeMap::new(),
         })
     }
 
@@ -215,8 +252,11 @@ impl History {
         // etcd's revision 1 is the empty store. Row 1 is usually one of kine's own.
         let revision = row.get::<_, i64>(0)?.max(2);
         let mut key = bytes(row, 1)?;
-        if key == COMPACT_KEY || key == HEALTH_KEY || key.starts_with(GAP_PREFIX) {
-            return Ok(None);
+        match &key[..] {
+            COMPACT_KEY => return Ok(self.omit("bookkeeping")),
+            HEALTH_KEY => return Ok(self.omit("health")),
+            key if key.starts_with(GAP_PREFIX) => return Ok(self.omit("gap")),
+            _ => {}
         }
         let [is_created, is_deleted] = [flag(row, 2)?, flag(row, 3)?];
         let mut version = Version { mod_revision: Revision(revision), ..Version::default() };
@@ -224,7 +264,7 @@ impl History {
         if is_deleted {
             // Old releases made tombstones of missing keys, which no client could see.
             if self.versions.remove(if key == STORED_COMPACT_KEY { COMPACT_KEY } else { &key }).is_none() {
-                return Ok(None);
+                return Ok(self.omit("delete of a missing key"));
             }
         } else {
             value = bytes(row, 6)?;
@@ -249,14 +289,21 @@ impl History {
         Ok(Some(Event { key, value, version }))
     }
 
+    /// Counts a row that has no event.
+    fn omit(&mut self, kind: &'static str) -> Option<Event> {
+        *self.own_rows.entry(kind).or_default() += 1;
+        None
+    }
+
     /// Leases are made from the TTLs, with their TTL as ID, as kine does after each start.
-    fn finish(self) -> SourceState {
+    fn finish(self, warnings: Vec<String>) -> SourceState {
         SourceState {
             compact_revision: self.compact_revision,
             newest_revision: self.newest_revision,
             leases: self.ttls.into_iter().map(|ttl| new_lease(LeaseId(ttl), ttl)).collect(),
             alarms: Vec::new(),
             auth: Arc::default(),
+            omissions: Omissions { own_rows: self.own_rows, warnings },
         }
     }
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use model::Alarm;
 
 pub use self::etcd::{ParseRequest, is_restored};
-use self::kine::KineDatabase;
+use self::kine::{KineDatabase, Table};
 use crate::OpenError;
 use crate::snapshot::SnapshotFile;
 use crate::source::Source;
@@ -57,6 +57,8 @@ pub struct Found {
     pub product: Product,
     /// Its content.
     pub source: Box<dyn Source>,
+    /// The Raft term and the index of the last entry in the log of a member.
+    pub last_entry: Option<(u64, u64)>,
     /// What an operator should check before the import.
     pub warnings: Vec<String>,
 }
@@ -85,14 +87,37 @@ impl Options<'_> {
     }
 }
 
+/// Decides what damage means: it ends an import, unless that salvages.
+struct Findings {
+    salvage: bool,
+    warnings: Vec<String>,
+}
+
+impl Findings {
+    fn new(salvage: bool) -> Self {
+        Self { salvage, warnings: Vec::new() }
+    }
+
+    /// Fails with `damage`, or remembers it and its consequence.
+    fn damage(&mut self, damage: OpenError, consequence: &str) -> Result<(), OpenError> {
+        if !self.salvage {
+            return Err(damage);
+        }
+        self.warnings.push(format!("{damage}; {consequence}"));
+        Ok(())
+    }
+}
+
 /// A stopped member of a cluster.
 struct Member {
-    id: u64,
+    /// None if damage has destroyed it.
+    id: Option<u64>,
     /// The Raft term and the index of the last entry in its log. The member with the greatest has every write that was
     /// acknowledged. Nothing in the directory of another one tells that it lacks some.
     last: (u64, u64),
     /// The ID and the name or address of all members that it knows.
     members: Vec<(u64, String)>,
+    warnings: Vec<String>,
     source: Box<dyn Source>,
 }
 
@@ -116,8 +141,13 @@ const SUBDIRECTORIES: [&str; 8] = [
 pub fn find(paths: &[PathBuf], options: &Options<'_>) -> Result<Found, OpenError> {
     let located = paths.iter().map(|path| locate(path)).collect::<Result<Vec<_>, _>>()?;
     if let [(Product::Kine, path)] = &located[..] {
-        let source = KineDatabase { path: path.clone(), salvage: options.salvage };
-        return Ok(Found { product: Product::Kine, source: Box::new(source), warnings: Vec::new() });
+        let source = KineDatabase(Table::new(path, options.salvage));
+        return Ok(Found {
+            product: Product::Kine,
+            source: Box::new(source),
+            last_entry: None,
+            warnings: Vec::new(),
+        });
     }
     if let [(Product::Etcd, path)] = &located[..]
         && path.is_file()
@@ -136,12 +166,12 @@ pub fn find(paths: &[PathBuf], options: &Options<'_>) -> Result<Found, OpenError
             _ => etcd::open(path, options)?,
         });
     }
-    let given: Vec<_> = members.iter().map(|member| member.id).collect();
+    let given: Vec<_> = members.iter().filter_map(|member| member.id).collect();
+    let mut warnings: Vec<_> = members.iter().flat_map(|member| member.warnings.clone()).collect();
     let newest = members.into_iter().max_by_key(|member| member.last);
     let newest = newest.ok_or_else(|| OpenError::unsupported(Path::new(""), "no path"))?;
     let missing = newest.members.iter().filter(|(id, _)| !given.contains(id)).map(|(_, name)| &**name);
     let missing = missing.collect::<Vec<_>>().join(", ");
-    let mut warnings = Vec::new();
     if !missing.is_empty() {
         let (term, index) = newest.last;
         warnings.push(format!(
@@ -149,7 +179,7 @@ pub fn find(paths: &[PathBuf], options: &Options<'_>) -> Result<Found, OpenError
              directories, too: {missing}"
         ));
     }
-    Ok(Found { product: located[0].0, source: newest.source, warnings })
+    Ok(Found { product: located[0].0, source: newest.source, last_entry: Some(newest.last), warnings })
 }
 
 /// Finds the datastore at or below a path: a file, or the directory of a member.
@@ -163,7 +193,7 @@ fn locate(path: &Path) -> Result<(Product, PathBuf), OpenError> {
     let mut found = directories.filter_map(|directory| match () {
         () if has(&directory, "state.db") => Some((Product::Kine, directory.join("state.db"))),
         () if has(&directory, etcd::DATABASE) => Some((Product::Etcd, directory)),
-        () if has(&directory, "metadata1") || has(&directory, "metadata2") => {
+        () if ["metadata1", "metadata2", "info.yaml"].iter().any(|file| has(&directory, file)) => {
             Some((Product::K8sDqlite, directory))
         }
         () => None,
@@ -192,11 +222,15 @@ fn open_snapshot(path: &Path, options: &Options<'_>) -> Result<Found, OpenError>
     let Some(mut snapshot) = SnapshotFile::open_database(path, options.salvage)? else {
         return Err(OpenError::unsupported(path, "neither an SQLite database nor a snapshot of etcd"));
     };
-    if !options.salvage {
-        snapshot.check_trailer()?;
-    }
+    let mut findings = Findings::new(options.salvage);
+    snapshot.check_trailer().or_else(|error| findings.damage(error, "keys may be wrong or missing"))?;
     options.check_database(&mut snapshot)?;
-    Ok(Found { product: Product::Etcd, source: Box::new(snapshot), warnings: Vec::new() })
+    Ok(Found {
+        product: Product::Etcd,
+        source: Box::new(snapshot),
+        last_entry: None,
+        warnings: findings.warnings,
+    })
 }
 
 #[cfg(feature = "dqlite")]
