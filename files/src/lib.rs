@@ -1,9 +1,10 @@
 //! Files that survive a power loss, and values that are read again when their files change.
 //!
 //! The log, the Dqlite node and the TLS configurations use the same functions, so the order of syncs and renames is
-//! decided in one place.
+//! decided in one place. Imports of kine and of Dqlite share the reader of SQLite's write-ahead log.
 
 mod reload;
+mod sqlite_wal;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
@@ -12,6 +13,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use reload::{Reloader, outdated};
+pub use sqlite_wal::{Frame, SqliteWal};
 
 /// Whether this process syncs files.
 static SYNC: AtomicBool = AtomicBool::new(true);

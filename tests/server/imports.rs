@@ -524,6 +524,52 @@ fn salvages_a_damaged_database() {
     assert!(succeeded && output.contains("newest revision: 1000000474"), "{output}");
 }
 
+/// The write-ahead log of `kine-0.17.6-killed`, and where its valid frames end.
+const KINE_WAL: &str = "server/db/state.db-wal";
+const KINE_WAL_END: usize = 32 + 727 * 4120;
+
+#[test]
+fn names_damage_in_the_write_ahead_log_of_kine() {
+    // A page, the header, the checksum of a frame, and the commit before the last one.
+    let before_last = KINE_WAL_END - 11 * 4120;
+    for (at, frame, revision) in
+        [(100_000, 98_912, 476), (17, 0, 473), (50, 32, 473), (before_last + 99, before_last, 555)]
+    {
+        let home = TempDir::new().expect("a directory");
+        let source = unpack("kine-0.17.6-killed", home.path());
+        damage(&source.join(KINE_WAL), at);
+        let part = if frame == 0 { "header" } else { "frame" };
+        require_damage(&source, &format!("{KINE_WAL} is corrupt: the {part} at byte {frame} "), revision);
+    }
+}
+
+#[test]
+fn imports_kine_after_an_interrupted_write() {
+    let home = TempDir::new().expect("a directory");
+    let source = unpack("kine-0.17.6-killed", home.path());
+    let wal = std::fs::read(source.join(KINE_WAL)).expect("readable");
+    let mut with_hole = wal.clone();
+    with_hole[KINE_WAL_END - 20_000..][..4096].fill(0);
+    let cut = wal[..KINE_WAL_END - 100].to_vec();
+    for (wal, revision, is_torn) in
+        [(with_hole, 556, true), (cut, 556, false), (vec![0; 9000], 473, false), (Vec::new(), 473, false)]
+    {
+        std::fs::write(source.join(KINE_WAL), wal).expect("written");
+        let (succeeded, output) = import(&source, &home.path().join("data"), &["--dry-run"]);
+        assert!(succeeded && output.contains(&format!("newest revision: {revision}\n")), "{output}");
+        assert_eq!(output.contains("is incomplete at byte"), is_torn, "{output}");
+    }
+}
+
+#[test]
+fn finds_the_write_ahead_log_of_a_linked_database() {
+    let home = TempDir::new().expect("a directory");
+    let (source, link) = (unpack("kine-0.17.6-killed", home.path()), home.path().join("state.db"));
+    std::os::unix::fs::symlink(source.join("server/db/state.db"), &link).expect("a link");
+    let (succeeded, output) = import(&link, &home.path().join("data"), &[]);
+    assert!(succeeded && output.contains("newest revision: 557"), "{output}");
+}
+
 /// Changes a byte.
 fn damage(path: &Path, at: usize) {
     let mut content = std::fs::read(path).expect("the file exists");

@@ -21,6 +21,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use crc::{Algorithm, Crc, Table};
+use files::SqliteWal;
 use lz4_flex::frame::FrameDecoder;
 
 /// The format version at the beginning of most files.
@@ -483,7 +484,13 @@ fn copy_databases(mut content: impl Read, create: Create<'_>) -> io::Result<BTre
         if io::copy(&mut content.by_ref().take(length), &mut database)? != length {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        copy_wal(content.by_ref().take(wal_length), &database)?;
+        let mut wal = content.by_ref().take(wal_length);
+        if wal_length > 0 {
+            copy_wal(&mut wal, &database)?;
+        }
+        if wal.limit() > 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
         databases.insert(name, database);
     }
     match content.read(&mut [0])? {
@@ -492,21 +499,19 @@ fn copy_databases(mut content: impl Read, create: Create<'_>) -> io::Result<BTre
     }
 }
 
-/// Applies the write-ahead log of SQLite, which releases before 1.17 of Dqlite stored with each database. Its frames have the
-/// number of their page first, in big-endian order.
-fn copy_wal(mut wal: impl Read, database: &File) -> io::Result<()> {
-    const WAL_HEADER: usize = 32;
-    const FRAME_HEADER: usize = 24;
-    let mut header = [0; WAL_HEADER];
-    if wal.read(&mut header[..1])? == 0 {
-        return Ok(());
-    }
-    wal.read_exact(&mut header[1..])?;
-    let mut frame = [0; FRAME_HEADER + PAGE_SIZE];
-    while wal.read(&mut frame[..1])? == 1 {
-        wal.read_exact(&mut frame[1..])?;
-        let number = frame.first_chunk().map_or(0, |number| u32::from_be_bytes(*number));
-        database.write_all_at(&frame[FRAME_HEADER..], page_start(number.into())?)?;
+/// Applies the write-ahead log of SQLite, which releases before 1.17 of Dqlite stored with each database. It has only complete
+/// transactions. In a snapshot that is not compressed, its checksums are the only ones.
+fn copy_wal(wal: impl Read, database: &File) -> io::Result<()> {
+    let mut wal =
+        SqliteWal::new(wal)?.ok_or_else(|| damage("the header of its write-ahead log is invalid"))?;
+    while let Some(frame) = wal.next_frame()? {
+        if !frame.is_valid {
+            return Err(damage(&format!(
+                "the frame at byte {} of its write-ahead log is invalid",
+                frame.offset
+            )));
+        }
+        database.write_all_at(frame.page, page_start(frame.number.into())?)?;
     }
     cut(database)
 }
@@ -525,4 +530,27 @@ fn damage(reason: &str) -> io::Error {
 /// [`ErrorKind::Other`].
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::Other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_the_write_ahead_log_of_a_snapshot_that_is_not_compressed() {
+        // The header is from Dqlite 1.11.1. The frame commits page 1, which has only zeros.
+        let header =
+            [0x377f_0682, 0x002d_e218, 4096, 0, 0x0bd0_8386, 0x098c_2075, 0x5b6a_d31e, 0x8873_36cc_u32];
+        let frame = [1, 1, header[4], header[5], 0xa66d_e286, 0x31d9_178c];
+        let mut snapshot = [FORMAT, 1, u64::from(b'a'), 0, 32 + 24 + 4096].map(u64::to_le_bytes).concat();
+        snapshot.extend(header.into_iter().chain(frame).flat_map(u32::to_be_bytes).chain([0; PAGE_SIZE]));
+        let read = |bytes: &[u8]| copy_databases(bytes, &tempfile::tempfile);
+        read(&snapshot).unwrap();
+        assert!(is_damage(&read(&snapshot[..40 + 32]).unwrap_err()));
+        for at in [40 + 17, 40 + 32 + 3, 4000] {
+            let mut damaged = snapshot.clone();
+            damaged[at] ^= 2;
+            assert!(is_damage(&read(&damaged).unwrap_err()), "{at}");
+        }
+    }
 }

@@ -14,17 +14,19 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io::{self, ErrorKind};
+use std::fs::{self, File};
+use std::io::{self, BufReader, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use files::SqliteWal;
 use model::{Event, LeaseId, Position, Revision, Version};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _, Result, Row};
 
-use super::Findings;
 use super::in_use::require_closed_database;
+use super::{Findings, torn_write};
 use crate::OpenError;
 use crate::source::{EventSink, Omissions, Source, SourceState, new_lease};
 use crate::sqlite::open_error;
@@ -56,14 +58,29 @@ impl Source for KineDatabase {
         require_closed_database(path)?;
         let copy = scratch.join("kine.db");
         copy_file(path, &copy)?;
-        let mut wal = path.to_owned().into_os_string();
+        // SQLite keeps the log beside the file, not beside a link to it.
+        let mut wal = fs::canonicalize(path).map_err(|error| OpenError::io(path, error))?.into_os_string();
         wal.push("-wal");
-        if Path::new(&wal).exists() {
-            copy_file(Path::new(&wal), &scratch.join("kine.db-wal"))?;
+        let (wal, wal_copy) = (Path::new(&wal), scratch.join("kine.db-wal"));
+        let has_wal = wal.try_exists().map_err(|error| OpenError::io(wal, error))?;
+        if has_wal {
+            copy_file(wal, &wal_copy)?;
         }
         // A server that was started meanwhile may have changed the files between the copies.
         require_closed_database(path)?;
-        let findings = Findings::new(self.0.salvage);
+        let mut findings = Findings::new(self.0.salvage);
+        if has_wal {
+            match find_wal_end(&wal_copy).map_err(|error| OpenError::io(&wal_copy, error))? {
+                WalEnd::Complete => {}
+                WalEnd::Torn(offset) => findings.warnings.push(torn_write(wal, offset)),
+                WalEnd::Damaged(offset) => {
+                    let part = if offset == 0 { "header" } else { "frame" };
+                    let reason =
+                        format!("the {part} at byte {offset} is invalid, but later transactions follow");
+                    findings.damage(OpenError::corrupt(wal, reason), "they are lost")?;
+                }
+            }
+        }
         self.0.read(&copy, findings, sink)
     }
 
@@ -72,8 +89,46 @@ impl Source for KineDatabase {
     }
 }
 
+/// What follows the place where SQLite ends its write-ahead log.
+enum WalEnd {
+    /// No commit.
+    Complete,
+    /// The rest of one transaction, after the invalid frame at this byte. A disk writes its sectors in any order.
+    Torn(u64),
+    /// Transactions that began after the one with the invalid frame at this byte was committed.
+    Damaged(u64),
+}
+
+fn find_wal_end(path: &Path) -> io::Result<WalEnd> {
+    let mut file = BufReader::new(File::open(path)?);
+    let mut wal = match SqliteWal::new(&mut file) {
+        Ok(Some(wal)) => wal,
+        // SQLite syncs the header before it writes a frame, so a power loss leaves only zeros after an invalid one.
+        Ok(None) => {
+            let content = file.bytes().find(|byte| !matches!(byte, Ok(0))).transpose()?;
+            return Ok(content.map_or(WalEnd::Complete, |_| WalEnd::Damaged(0)));
+        }
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(WalEnd::Complete),
+        Err(error) => return Err(error),
+    };
+    let (mut invalid, mut end) = (None, WalEnd::Complete);
+    loop {
+        let frame = match wal.next_frame() {
+            Ok(Some(frame)) => frame,
+            Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error),
+            _ => return Ok(end),
+        };
+        invalid = invalid.or((!frame.is_valid).then_some(frame.offset));
+        match (invalid, &end) {
+            (Some(offset), WalEnd::Complete) if frame.is_commit => end = WalEnd::Torn(offset),
+            (Some(offset), _) if frame.is_commit && frame.is_valid => return Ok(WalEnd::Damaged(offset)),
+            _ => {}
+        }
+    }
+}
+
 fn copy_file(from: &Path, to: &Path) -> Result<(), OpenError> {
-    std::fs::copy(from, to)
+    fs::copy(from, to)
         .map(drop)
         .map_err(|error| OpenError::io(if error.kind() == ErrorKind::StorageFull { to } else { from }, error))
 }

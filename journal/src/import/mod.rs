@@ -108,6 +108,14 @@ impl Findings {
     }
 }
 
+/// The warning for a log whose last write is incomplete. Nothing tells whether it was interrupted, or damaged later.
+fn torn_write(log: &Path, offset: u64) -> String {
+    format!(
+        "the last write to {} is incomplete at byte {offset}, as after a crash; it is left out, as the old server would do",
+        log.display()
+    )
+}
+
 /// A stopped member of a cluster.
 struct Member {
     /// None if damage has destroyed it.
