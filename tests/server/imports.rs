@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 #[cfg(feature = "dqlite")]
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -346,18 +348,49 @@ async fn starts_with_a_snapshot_that_etcdutl_restored() {
     assert_eq!(again.header().expect("a header").revision(), 10_006);
 }
 
+/// The write-ahead log of `etcd-3.7.3-killed`, and where its records end. Its database has revision 473 of 557.
+const ETCD_WAL: &str = "member/wal/0000000000000000-0000000000000000.wal";
+const ETCD_WAL_END: usize = 590_856;
+
+/// Overwrites a part of a file with zeros.
+fn erase(path: &Path, part: Range<usize>) {
+    let file = File::options().write(true).open(path).expect("the file exists");
+    file.write_all_at(&vec![0; part.len()], part.start as u64).expect("written");
+}
+
 #[test]
-fn names_a_damaged_record_of_etcd() {
-    let home = TempDir::new().expect("a directory");
-    let source = unpack("etcd-3.7.3-killed", home.path());
-    let import = |to: &str, flags: &[&str]| import(&source, &home.path().join(to), flags);
-    let log = "member/wal/0000000000000000-0000000000000000.wal";
-    damage(&source.join(log), 350_000);
-    let (succeeded, output) = import("damaged", &[]);
-    let place = format!("{log} is corrupt: the record at byte 3");
-    assert!(!succeeded && output.contains(&place) && output.contains("--salvage"), "{output}");
-    let (succeeded, output) = import("salvaged", &["--salvage"]);
-    assert!(succeeded && output.contains("newest revision: 10000004"), "{output}");
+fn names_damage_in_the_write_ahead_log_of_etcd() {
+    let check = |change: &dyn Fn(&Path), place: &str, revision| {
+        let home = TempDir::new().expect("a directory");
+        let source = unpack("etcd-3.7.3-killed", home.path());
+        change(&source.join(ETCD_WAL));
+        require_damage(&source, place, revision);
+    };
+    let record = format!("{ETCD_WAL} is corrupt: the record at byte ");
+    // The database has these entries, so a salvage loses nothing.
+    check(&|wal| damage(wal, 350_000), &format!("{record}3"), 557);
+    for block in [0, 10, 85] {
+        check(&|wal| erase(wal, block * 4096..(block + 1) * 4096), &record, 557);
+    }
+    check(&|wal| erase(wal, 140 * 4096..141 * 4096), &record, 516);
+    check(&|wal| erase(wal, 4096..ETCD_WAL_END), "but the database has entry", 473);
+    check(&|wal| std::fs::remove_file(wal).expect("removed"), "no files of the write-ahead log", 473);
+    let add_third = |wal: &Path| {
+        std::fs::write(wal.with_file_name("0000000000000002-0000000000001000.wal"), "").expect("written");
+    };
+    check(&add_third, "to 4095 before it are missing", 557);
+}
+
+#[test]
+fn imports_etcd_after_an_interrupted_write() {
+    // The last write has a state and an entry. Without its first sector, the end of the entry remains.
+    for lost in [590_424..590_848, 590_848..ETCD_WAL_END] {
+        let home = TempDir::new().expect("a directory");
+        let source = unpack("etcd-3.7.3-killed", home.path());
+        erase(&source.join(ETCD_WAL), lost);
+        let (succeeded, output) = import(&source, &home.path().join("data"), &[]);
+        assert!(succeeded && output.contains("newest revision: 556\n"), "{output}");
+    }
 }
 
 #[test]

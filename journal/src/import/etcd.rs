@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,9 +18,9 @@ use model::{
     Command, Compare, CompareTarget, Effect, KeyRange, Limits, Operation, Overlay, Position, Put, State, Txn,
     ValueSource, decide,
 };
-use prost::Message;
+use prost::{DecodeError, Message};
 
-use super::{Member, Options, in_use};
+use super::{Findings, Member, Options, in_use, torn_write};
 use crate::OpenError;
 use crate::snapshot::SnapshotFile;
 use crate::source::{EventSink, Source, SourceState};
@@ -46,7 +47,7 @@ pub(super) struct EtcdDirectory {
 /// # Errors
 /// If the log cannot be read.
 pub fn is_restored(data_dir: &Path) -> Result<bool, OpenError> {
-    let entries = ReadLog::read(&data_dir.join("member/wal"), 0, false)?.entries;
+    let entries = ReadLog::read(&data_dir.join("member/wal"), 0, &mut Findings::new(false))?.entries;
     Ok(!entries.is_empty()
         && entries.values().all(|entry| entry.kind == CHANGE_OF_MEMBERS && entry.term == 1))
 }
@@ -76,14 +77,16 @@ pub(super) fn open(path: &Path, options: &Options<'_>) -> Result<Member, OpenErr
         members.extend(id.map(|id| (id, name)));
         Ok(())
     })?;
-    let log = ReadLog::read(&path.join("member/wal"), applied, options.salvage)?;
+    let mut findings = Findings::new(options.salvage);
+    let log = ReadLog::read(&path.join("member/wal"), applied, &mut findings)?;
     let last = log.entries.last_key_value().map_or((term, applied), |(index, entry)| (entry.term, *index));
     let mut commands = Vec::new();
     for entry in log.entries.into_values().filter(|entry| entry.kind == 0 && !entry.data.is_empty()) {
         commands.extend((options.parse_request)(entry.data));
     }
     let source = EtcdDirectory { path: path.to_owned(), database, commands, _lock: lock };
-    Ok(Member { id: Some(log.member_id), last, members, warnings: Vec::new(), source: Box::new(source) })
+    let id = log.metadata.map(|metadata| metadata.member_id);
+    Ok(Member { id, last, members, warnings: findings.warnings, source: Box::new(source) })
 }
 
 impl Source for EtcdDirectory {
@@ -185,6 +188,10 @@ struct Record {
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
 const CRC: i64 = 4;
+const SNAPSHOT: i64 = 5;
+
+/// What damage to the log means.
+const MAY_BE_LOST: &str = "the newest writes may be lost";
 
 /// The kind of an entry that changes the members.
 const CHANGE_OF_MEMBERS: i32 = 1;
@@ -210,85 +217,168 @@ struct Metadata {
     member_id: u64,
 }
 
+/// `walpb.Snapshot`.
+#[derive(Message)]
+struct SnapshotMark {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+}
+
 /// What a member has in its write-ahead log.
 #[derive(Default)]
 struct ReadLog {
-    member_id: u64,
+    metadata: Option<Metadata>,
     /// By index.
     entries: BTreeMap<u64, Entry>,
+    /// The index of the last entry, or of a later snapshot that the leader has sent.
+    last_index: u64,
 }
 
 impl ReadLog {
-    /// Reads the entries after `applied`. With `salvage`, takes only those before a damaged record.
-    fn read(directory: &Path, applied: u64, salvage: bool) -> Result<Self, OpenError> {
-        let mut files = BTreeMap::new();
-        for file in fs::read_dir(directory).map_err(|error| OpenError::io(directory, error))? {
-            let path = file.map_err(|error| OpenError::io(directory, error))?.path();
-            let index =
-                path.file_name().and_then(|name| name.to_str()?.strip_suffix(".wal")?.split_once('-'));
-            if let Some(index) = index.and_then(|(_, index)| u64::from_str_radix(index, 16).ok()) {
-                files.insert(path, index);
-            }
+    /// Reads the entries after `applied`, up to the first one that is lost.
+    fn read(directory: &Path, applied: u64, findings: &mut Findings) -> Result<Self, OpenError> {
+        let files = list_files(directory).map_err(|error| OpenError::io(directory, error))?;
+        let mut log = Self { last_index: applied, ..Self::default() };
+        if files.is_empty() {
+            let reason =
+                "it has no files of the write-ahead log (if etcd had --wal-dir, link that directory here)";
+            findings.damage(OpenError::corrupt(directory, reason), MAY_BE_LOST)?;
         }
         // Files are sorted by sequence. Those before the one with the first wanted entry are not needed.
         let first = files.values().rposition(|index| *index <= applied + 1).unwrap_or_default();
-        let count = files.len();
-        let mut log = Self::default();
-        for (number, path) in files.into_keys().enumerate().skip(first) {
-            let bytes = Bytes::from(fs::read(&path).map_err(|error| OpenError::io(&path, error))?);
-            let end = log.read_file(&bytes);
-            match end {
-                Err(offset) if !(number + 1 == count && is_torn(&bytes, offset)) => {
-                    if salvage {
-                        break;
-                    }
-                    return Err(OpenError::corrupt(
-                        &path,
-                        format!("the record at byte {offset} is unreadable"),
-                    ));
-                }
-                _ => {}
+        for (number, (path, index)) in files.iter().enumerate().skip(first) {
+            let before = index.saturating_sub(1);
+            if before > log.last_index {
+                let reason =
+                    format!("the entries from {} to {before} before it are missing", log.last_index + 1);
+                findings.damage(OpenError::corrupt(path, reason), MAY_BE_LOST)?;
             }
+            log.last_index = before;
+            log.read_file(path, number + 1 == files.len(), findings)?;
+        }
+        if log.last_index < applied {
+            let reason =
+                format!("it ends with entry {}, but the database has entry {applied}", log.last_index);
+            findings.damage(OpenError::corrupt(directory, reason), MAY_BE_LOST)?;
         }
         log.entries = log.entries.split_off(&(applied + 1));
-        match (applied + 1..).zip(log.entries.keys()).find(|(wanted, found)| wanted != *found) {
-            None => Ok(log),
-            Some((wanted, found)) => {
-                let reason = format!("the entries from {wanted} to {} are missing", found - 1);
-                Err(OpenError::corrupt(directory, reason))
-            }
+        let gap = (applied + 1..).zip(log.entries.keys().copied()).find(|(wanted, found)| wanted != found);
+        if let Some((wanted, found)) = gap {
+            let reason = format!("the entries from {wanted} to {} are missing", found - 1);
+            let later = log.entries.split_off(&wanted).len();
+            findings.damage(
+                OpenError::corrupt(directory, reason),
+                &format!("the {later} after them are lost, too"),
+            )?;
         }
+        Ok(log)
     }
 
-    /// Reads a file up to its end, or to the record at the returned offset, which is unreadable.
-    fn read_file(&mut self, bytes: &Bytes) -> Result<(), usize> {
-        let (mut offset, mut checksum) = (0, 0);
+    /// Reads a file. Only the last one may end with an interrupted write.
+    fn read_file(&mut self, path: &Path, is_last: bool, findings: &mut Findings) -> Result<(), OpenError> {
+        let bytes = Bytes::from(fs::read(path).map_err(|error| OpenError::io(path, error))?);
+        let mut records = Records { bytes: &bytes, offset: 0, checksum: Some(0) };
+        let mut add = |record| self.add(record).map_err(|error| OpenError::corrupt(path, error.to_string()));
+        records.try_for_each(&mut add)?;
+        let end = records.offset;
+        let later = records.after_gaps();
         // The rest of a file is preallocated.
-        while let Some((length, padding)) = record_length(bytes, offset) {
-            let start = offset + 8;
-            let end = start.checked_add(length).filter(|end| *end <= bytes.len()).ok_or(offset)?;
-            let record = Record::decode(bytes.slice(start..end)).map_err(|_| offset)?;
-            if record.kind == CRC {
-                checksum = record.crc;
-            } else {
-                checksum = crc32c::crc32c_append(checksum, &record.data);
-                if checksum != record.crc {
-                    return Err(offset);
-                }
+        let is_at_zeros = record_length(&bytes, end).is_none();
+        // etcd writes entries, then its state, and syncs. A disk stores the sectors of that write in any order, so only a record
+        // of the next write proves that the gap had been on the disk.
+        let was_synced = later.windows(3).any(|three| three[0].kind == ENTRY && three[1].kind != ENTRY);
+        if is_at_zeros && later.is_empty() {
+            return Ok(());
+        }
+        if is_last && !was_synced && (is_at_zeros || is_torn(&bytes, end)) {
+            findings.warnings.push(torn_write(path, end as u64));
+            return Ok(());
+        }
+        let damage = OpenError::corrupt(path, format!("the record at byte {end} is unreadable"));
+        findings.damage(damage, "it is skipped")?;
+        // They follow without a gap if the database has the entries that were skipped.
+        later.into_iter().try_for_each(add)
+    }
+
+    fn add(&mut self, record: Record) -> Result<(), DecodeError> {
+        match record.kind {
+            METADATA => self.metadata = Some(Metadata::decode(record.data)?),
+            ENTRY => {
+                let entry = Entry::decode(record.data)?;
+                self.last_index = entry.index;
+                // A new leader replaces the entries that its predecessor could not replicate.
+                self.entries.split_off(&entry.index);
+                self.entries.insert(entry.index, entry);
             }
-            match record.kind {
-                METADATA => self.member_id = Metadata::decode(record.data).map_err(|_| offset)?.member_id,
-                ENTRY => {
-                    let entry = Entry::decode(record.data).map_err(|_| offset)?;
-                    // A new leader replaces the entries that its predecessor could not replicate.
-                    self.entries.split_off(&entry.index);
-                    self.entries.insert(entry.index, entry);
-                }
-                _ => {}
-            }
-            offset = end + padding;
+            SNAPSHOT => self.last_index = self.last_index.max(SnapshotMark::decode(record.data)?.index),
+            _ => {}
         }
         Ok(())
+    }
+}
+
+/// The files of a log, each with the index of its first entry.
+fn list_files(directory: &Path) -> io::Result<BTreeMap<PathBuf, u64>> {
+    let mut files = BTreeMap::new();
+    if !directory.try_exists()? {
+        return Ok(files);
+    }
+    for file in fs::read_dir(directory)? {
+        let path = file?.path();
+        let index = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".wal")?.split_once('-'));
+        if let Some(index) = index.and_then(|(_, index)| u64::from_str_radix(index, 16).ok()) {
+            files.insert(path, index);
+        }
+    }
+    Ok(files)
+}
+
+/// The records of a file from an offset on, up to the first one that is unreadable.
+#[derive(Clone)]
+struct Records<'a> {
+    bytes: &'a Bytes,
+    offset: usize,
+    /// That of the record before; unknown after a gap.
+    checksum: Option<u32>,
+}
+
+impl Iterator for Records<'_> {
+    type Item = Record;
+
+    fn next(&mut self) -> Option<Record> {
+        let (length, padding) = record_length(self.bytes, self.offset)?;
+        let start = self.offset + 8;
+        let end = start.checked_add(length).filter(|end| *end <= self.bytes.len())?;
+        let record = Record::decode(self.bytes.slice(start..end)).ok()?;
+        let is_valid = match record.kind {
+            CRC => self.offset == 0,
+            METADATA..=SNAPSHOT => {
+                self.checksum.is_none_or(|before| crc32c::crc32c_append(before, &record.data) == record.crc)
+            }
+            _ => false,
+        };
+        is_valid.then(|| {
+            (self.offset, self.checksum) = (end + padding, Some(record.crc));
+            record
+        })
+    }
+}
+
+impl Records<'_> {
+    /// Searches the rest of the file for records. The first one after a gap cannot be checked, and only tells the checksum that
+    /// the next one continues.
+    fn after_gaps(mut self) -> Vec<Record> {
+        const ZEROS: [u8; 4096] = [0; 4096];
+        let last_used = self.bytes.chunks(ZEROS.len()).rposition(|block| block != &ZEROS[..block.len()]);
+        let used = last_used.map_or(0, |block| (block + 1) * ZEROS.len());
+        let mut found = Vec::new();
+        while self.offset < used {
+            (self.offset, self.checksum) = (self.offset + 8, None);
+            if self.clone().nth(1).is_some() {
+                found.extend(self.by_ref().skip(1));
+            }
+        }
+        found
     }
 }
 
