@@ -543,6 +543,26 @@ fn reports_users_omitted_rows_and_the_last_entry() {
 }
 
 #[test]
+fn rejects_members_that_do_not_belong_together() {
+    let home = TempDir::new().expect("a directory");
+    let (twice, foreign) = ("give each member of one cluster once", "a member of another cluster");
+    let etcd =
+        [(["etcd-3.7.3-killed", "etcd-3.5.36-clean"], twice), (["etcd-3.7.3-killed", "etcd-auth"], foreign)];
+    let dqlite = [
+        (["dqlite-1.18.7-killed", "dqlite-1.11.1-clean"], twice),
+        (["dqlite-1.18.7-killed", "three-members-killed/node2"], foreign),
+    ];
+    for (names, reason) in etcd.into_iter().chain(dqlite.into_iter().filter(|_| cfg!(feature = "dqlite"))) {
+        let sources = names.map(|name| {
+            unpack(name.split('/').next().expect("a fixture"), home.path());
+            home.path().join(name)
+        });
+        let (succeeded, output) = import_all(&sources, &home.path().join("data"), &[]);
+        assert!(!succeeded && output.contains(reason), "{names:?}: {output}");
+    }
+}
+
+#[test]
 fn salvages_a_damaged_database() {
     let home = TempDir::new().expect("a directory");
     let source = unpack("kine-0.17.6-clean", home.path());

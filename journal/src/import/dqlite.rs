@@ -12,7 +12,7 @@ use std::path::Path;
 use dqlite::store::{DataDirectory, RaftFiles, StoreError};
 
 use super::kine::Table;
-use super::{Findings, Member, in_use};
+use super::{Cluster, Findings, Member, in_use};
 use crate::OpenError;
 use crate::source::{EventSink, Source, SourceState};
 
@@ -47,7 +47,8 @@ pub(super) fn open(path: &Path, salvage: bool) -> Result<Member, OpenError> {
     };
     let last = RaftFiles::last_entry(path).map_err(|error| OpenError::io(path, error))?;
     Ok(Member {
-        id: own.map(|own| own.id),
+        id: own.as_ref().map(|own| own.id),
+        cluster: own.map(|own| Cluster::KnownAs(own.id, own.address)),
         last: (last.term, last.index),
         members: members.into_iter().map(|member| (member.id, member.address)).collect(),
         warnings: findings.warnings,

@@ -20,7 +20,7 @@ use model::{
 };
 use prost::{DecodeError, Message};
 
-use super::{Findings, Member, Options, in_use, torn_write};
+use super::{Cluster, Findings, Member, Options, in_use, torn_write};
 use crate::OpenError;
 use crate::snapshot::SnapshotFile;
 use crate::source::{EventSink, Source, SourceState};
@@ -85,8 +85,9 @@ pub(super) fn open(path: &Path, options: &Options<'_>) -> Result<Member, OpenErr
         commands.extend((options.parse_request)(entry.data));
     }
     let source = EtcdDirectory { path: path.to_owned(), database, commands, _lock: lock };
-    let id = log.metadata.map(|metadata| metadata.member_id);
-    Ok(Member { id, last, members, warnings: findings.warnings, source: Box::new(source) })
+    let id = log.metadata.as_ref().map(|metadata| metadata.member_id);
+    let cluster = log.metadata.map(|metadata| Cluster::Id(metadata.cluster_id));
+    Ok(Member { id, cluster, last, members, warnings: findings.warnings, source: Box::new(source) })
 }
 
 impl Source for EtcdDirectory {
@@ -215,6 +216,8 @@ struct Entry {
 struct Metadata {
     #[prost(uint64, tag = "1")]
     member_id: u64,
+    #[prost(uint64, tag = "2")]
+    cluster_id: u64,
 }
 
 /// `walpb.Snapshot`.

@@ -120,6 +120,7 @@ fn torn_write(log: &Path, offset: u64) -> String {
 struct Member {
     /// None if damage has destroyed it.
     id: Option<u64>,
+    cluster: Option<Cluster>,
     /// The Raft term and the index of the last entry in its log. The member with the greatest has every write that was
     /// acknowledged. Nothing in the directory of another one tells that it lacks some.
     last: (u64, u64),
@@ -127,6 +128,40 @@ struct Member {
     members: Vec<(u64, String)>,
     warnings: Vec<String>,
     source: Box<dyn Source>,
+}
+
+/// What tells the cluster of a member.
+enum Cluster {
+    /// The cluster ID of etcd.
+    Id(u64),
+    /// Dqlite has none, and the first members of all clusters have the same ID. The others list a member with this ID and address.
+    #[cfg_attr(not(feature = "dqlite"), expect(dead_code, reason = "only k8s-dqlite has no cluster ID"))]
+    KnownAs(u64, String),
+}
+
+impl Member {
+    /// Fails unless this is another member of the same cluster. The newest log of unrelated ones would replace the right data.
+    fn require_peer_of(&self, other: &Self) -> Result<(), OpenError> {
+        let lists =
+            |member: &Self, id: &u64, address: &String| member.members.contains(&(*id, address.clone()));
+        let is_same_cluster = match (&self.cluster, &other.cluster) {
+            (Some(Cluster::Id(own)), Some(Cluster::Id(others))) => own == others,
+            // The list of one may be older than the other member.
+            (Some(Cluster::KnownAs(id, address)), Some(Cluster::KnownAs(other_id, other_address))) => {
+                lists(other, id, address) || lists(self, other_id, other_address)
+            }
+            _ => true,
+        };
+        let path = other.source.path().display();
+        let reason = match self.id {
+            _ if !is_same_cluster => format!("a member of another cluster than {path}"),
+            Some(id) if self.id == other.id => {
+                format!("member {id:x}, and so is {path}: give each member of one cluster once")
+            }
+            _ => return Ok(()),
+        };
+        Err(OpenError::unsupported(self.source.path(), reason))
+    }
 }
 
 /// Where a directory may have a datastore, so that the directories of k3s, MicroK8s and Canonical Kubernetes can be given.
@@ -164,7 +199,7 @@ pub fn find(paths: &[PathBuf], options: &Options<'_>) -> Result<Found, OpenError
     }
     let mut members = Vec::new();
     for (product, path) in &located {
-        members.push(match product {
+        let member = match product {
             _ if *product != located[0].0 || path.is_file() => {
                 let reason =
                     "no member of the same cluster as the others: only members can be given together";
@@ -172,7 +207,9 @@ pub fn find(paths: &[PathBuf], options: &Options<'_>) -> Result<Found, OpenError
             }
             Product::K8sDqlite => open_dqlite(path, options.salvage)?,
             _ => etcd::open(path, options)?,
-        });
+        };
+        members.iter().try_for_each(|other| member.require_peer_of(other))?;
+        members.push(member);
     }
     let given: Vec<_> = members.iter().filter_map(|member| member.id).collect();
     let mut warnings: Vec<_> = members.iter().flat_map(|member| member.warnings.clone()).collect();
