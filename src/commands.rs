@@ -263,7 +263,7 @@ fn dry_run(source: &WithProgress<'_>, flags: &ImportFlags, options: RestoreOptio
     let free = std::path::absolute(&target.data_dir)?.ancestors().find_map(free_disk_space);
     // Not /tmp, which is in memory on many systems.
     let temporary = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
-    let scratch = tempfile::tempdir_in(temporary)?;
+    let scratch = journal::scratch_directory(Path::new(&temporary))?;
     let mut log = 0;
     let imported = create_data_dir(target, scratch.path(), |data_dir| {
         journal::import_from(source, data_dir, options).inspect(|_| log = size_of_files(data_dir))

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use dqlite::store::RaftFiles;
-use files::{atomic_write, make_directory, sync_directory};
+use files::{atomic_write, sync_directory};
 use journal::RestoreOptions;
 use journal::import::Options;
 use yaml_rust2::YamlLoader;
@@ -67,7 +67,6 @@ pub(crate) fn import_storage(storage: &Path, data_dir: &Path) -> Result<()> {
     if incomplete.exists() {
         fs::remove_dir_all(&incomplete).context("cannot remove an incomplete import")?;
     }
-    make_directory(&incomplete)?;
     let content = journal::import_from(found.source.as_ref(), &incomplete, RestoreOptions::default())?;
     atomic_write(&imported, &last)?;
     fs::rename(&incomplete, data_dir)?;

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use files::{make_directory, sync_directory};
+use files::sync_directory;
 use journal::RestoreOptions;
 use journal::import::Options;
 
@@ -35,7 +35,6 @@ pub(crate) fn import_restored(data_dir: &Path) -> Result<()> {
     if incomplete.exists() {
         fs::remove_dir_all(&incomplete).context("cannot remove an incomplete import")?;
     }
-    make_directory(&incomplete)?;
     let content = journal::import_from(found.source.as_ref(), &incomplete, RestoreOptions::default())?;
     let [database, ..] = SINGLE_LOG;
     fs::rename(incomplete.join(database), data_dir.join(database))?;

@@ -54,8 +54,8 @@ pub use log_copy::LogCopy;
 pub use snapshot::Snapshot;
 pub use source::{EventSink, Omissions, Source, SourceState, new_lease};
 pub use sqlite::{
-    Problem, RestoreOptions, SqliteJournal, SqliteOptions, Verification, import_from, read_events,
-    require_empty, restore, verify,
+    Problem, RestoreOptions, SqliteJournal, SqliteOptions, Verification, fill_directory, import_from,
+    read_events, require_empty, restore, scratch_directory, verify,
 };
 #[cfg(feature = "testing")]
 pub use testing::{MemoryCluster, MemoryJournal, MemorySharedLog};

@@ -246,6 +246,39 @@ fn rejects_a_directory_that_is_not_empty() {
 }
 
 #[test]
+fn removes_only_what_an_interrupted_restore_has_left() {
+    let fixture = fixture();
+    std::fs::create_dir_all(fixture.target().join("restoring-backup/node")).unwrap();
+    std::fs::write(fixture.target().join("restoring.db"), "x").unwrap();
+    assert!(matches!(fixture.restore(bump(1)), Err(RestoreError::NotEmpty { .. })));
+    let lock = std::fs::File::create(fixture.target().join("LOCK")).unwrap();
+    lock.lock().unwrap();
+    assert!(matches!(fixture.restore(bump(1)), Err(RestoreError::Open(OpenError::Locked { .. }))));
+    assert_eq!(std::fs::read_dir(fixture.target()).unwrap().count(), 3);
+    lock.unlock().unwrap();
+    fixture.restore(bump(1)).unwrap();
+    assert!(!fixture.target().join("restoring-backup").exists());
+}
+
+#[test]
+fn a_rejected_restore_names_the_source_and_leaves_nothing() {
+    let fixture = fixture();
+    let path = |name: &str| fixture.home.path().join(name);
+    let newer = database(&fixture);
+    tamper(&newer, "PRAGMA user_version = 99");
+    std::fs::write(path("foreign.gz"), [7; 999]).unwrap();
+    std::fs::write(path("cut"), &std::fs::read(&fixture.snapshot).unwrap()[..9000]).unwrap();
+    std::fs::create_dir(path("empty")).unwrap();
+    for source in [newer, path("foreign.gz"), path("cut"), path("empty"), path("missing")] {
+        for target in [path("empty"), path("empty/new/data")] {
+            let error = restore(&source, &target, RestoreOptions::default()).unwrap_err().to_string();
+            assert!(error.contains(source.to_str().unwrap()) && !error.contains("restoring"), "{error}");
+            assert_eq!(std::fs::read_dir(path("empty")).unwrap().count(), 0, "{error}");
+        }
+    }
+}
+
+#[test]
 fn rejects_a_database_in_use() {
     let fixture = fixture();
     let live = fixture.home.path().join("data/taffrail.db");

@@ -19,7 +19,7 @@ use dqlite::dial::Dialer;
 use dqlite::node::{LastEntry, NodeOptions, Running, Stopped};
 use dqlite::store::{DataDirectory, INFO_FILE, Pending};
 use dqlite::wire::{Member, Role, Server};
-use files::{atomic_write, make_directory, sync_directory};
+use files::{atomic_write, sync_directory};
 use journal::{
     DqliteLog, DqliteOptions, Identity, LogCopy, Reader, RestoreError, SqliteJournal, SqliteOptions,
     Verification,
@@ -50,22 +50,20 @@ pub(crate) fn create_first_member(
     first: &FirstMember,
     restore: impl FnOnce(&Path) -> Result<Verification, RestoreError>,
 ) -> Result<Verification> {
-    make_directory(data_dir)
-        .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
-    // The lock keeps a server from starting on the incomplete directory.
-    let lock = DataDirectory::open(data_dir)?;
-    journal::require_empty(data_dir)?;
-    // After a crash, the server recognizes the incomplete restore by this name.
-    let scratch = tempfile::Builder::new().prefix("restoring-").tempdir_in(data_dir);
-    let scratch = scratch.context("cannot use the data directory")?;
-    let sqlite_dir = scratch.path().join("sqlite");
-    // All checks of the data happen here, before a file of the member exists.
-    let restored = restore(&sqlite_dir)?;
-    let node_dir = scratch.path().join("node");
-    create_node(&node_dir, &sqlite_dir, first)?;
-    move_files(&node_dir, data_dir).context("cannot move the log to the data directory")?;
-    drop(lock);
-    Ok(restored)
+    journal::fill_directory(data_dir, || {
+        // No server starts while this exists, also after a crash.
+        let scratch = journal::scratch_directory(data_dir)?;
+        let sqlite_dir = scratch.path().join("sqlite");
+        // All checks of the data happen here, before a file of the member exists.
+        let restored = restore(&sqlite_dir)?;
+        let node_dir = scratch.path().join("node");
+        create_node(&node_dir, &sqlite_dir, first)?;
+        // A member may have started just before the restore.
+        let _lock = DataDirectory::open(data_dir)?;
+        journal::require_empty(data_dir)?;
+        move_files(&node_dir, data_dir).context("cannot move the log to the data directory")?;
+        Ok(restored)
+    })
 }
 
 /// Creates the directory of a node with the content of a log on SQLite.

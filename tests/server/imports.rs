@@ -9,7 +9,6 @@ use std::fs::File;
 use std::io::Read as _;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-#[cfg(feature = "dqlite")]
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -522,6 +521,7 @@ fn require_damage(source: &Path, place: &str, revision: i64) {
     let data_dir = home.path().join("data");
     let (succeeded, output) = import(source, &data_dir, &[]);
     assert!(!succeeded && output.contains(place) && output.contains("--salvage"), "{place}: {output}");
+    assert!(!data_dir.exists());
     let (succeeded, output) = import(source, &data_dir, &["--salvage"]);
     let salvaged = format!("salvaged up to revision {revision},");
     assert!(succeeded && output.contains(place) && output.contains(&salvaged), "{place}: {output}");
@@ -666,6 +666,39 @@ fn a_dry_run_creates_nothing() {
     assert!(!succeeded && output.contains("is not empty"), "{output}");
 }
 
+/// The import waits in the middle, because the write-ahead log is a pipe.
+#[test]
+fn an_interrupted_import_shows_no_secrets_and_can_be_repeated() {
+    let member = ["--initial-cluster=a=http://localhost:1,b=http://localhost:2", "--name=a"];
+    for flags in [&[][..], &["--dry-run"]].into_iter().chain(cfg!(feature = "dqlite").then_some(&member[..]))
+    {
+        let home = TempDir::new().expect("a directory");
+        let (source, data_dir) = (unpack("kine-0.17.6-clean", home.path()), home.path().join("data"));
+        std::fs::create_dir(&data_dir).expect("created");
+        let pipe = source.join(KINE_WAL);
+        assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo can be started").success());
+        let mut command = Command::new(BINARY);
+        command.arg("import").arg(&source).arg("--data-dir").arg(&data_dir).args(flags);
+        let mut child = command.env("TMPDIR", &data_dir).spawn().expect("the program can be started");
+        let scratch = loop {
+            assert!(child.try_wait().expect("a child").is_none(), "{flags:?}");
+            let mut entries = std::fs::read_dir(&data_dir).expect("a directory").flatten();
+            match entries.find(|entry| entry.path().is_dir()) {
+                Some(scratch) => break scratch.metadata().expect("it exists"),
+                None => std::thread::sleep(std::time::Duration::from_millis(10)),
+            }
+        };
+        child.kill().and_then(|()| child.wait()).expect("killed");
+        assert_eq!(scratch.permissions().mode() & 0o777, 0o700, "{flags:?}");
+        std::fs::remove_file(pipe).expect("removed");
+        if flags != ["--dry-run"] {
+            let (succeeded, output) = import(&source, &data_dir, flags);
+            assert!(succeeded, "{output}");
+            assert!(!format!("{:?}", files(&data_dir).keys()).contains("restoring"));
+        }
+    }
+}
+
 /// Only the newest version of each key is left, and history cannot be read.
 #[tokio::test]
 async fn imports_without_history() {
@@ -736,7 +769,7 @@ async fn restores_a_snapshot_of_etcd_3_4() {
 fn names_a_full_disk_and_leaves_no_data() {
     let (home, disk) = (TempDir::new().expect("a directory"), TempDir::new().expect("a directory"));
     // The file system exists only for this script, which therefore lists the remaining files itself.
-    let script = r#"mount -t tmpfs -o size=128k tmpfs "$0" && ! "$@" --data-dir "$0/data" >&2 && find "$0" -type f ! -name LOCK"#;
+    let script = r#"mount -t tmpfs -o size=128k tmpfs "$0" && ! "$@" --data-dir "$0/data" >&2 && find "$0" -mindepth 1"#;
     let dqlite = cfg!(feature = "dqlite").then_some("dqlite-1.18.7-killed");
     for name in ["etcd-3.7.3-clean", "kine-0.17.6-clean"].into_iter().chain(dqlite) {
         let source = unpack(name, home.path());

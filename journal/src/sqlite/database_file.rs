@@ -2,7 +2,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Read as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use files::{is_sync_enabled, make_directory, sync_all, sync_directory};
 pub(super) const DATABASE_FILE: &str = "taffrail.db";
 
 /// The name of the lock file in a data directory.
-const LOCK_FILE: &str = "LOCK";
+pub(super) const LOCK_FILE: &str = "LOCK";
 
 /// Files that SQLite may leave for a database, by suffix; the first is the database.
 const SUFFIXES: [&str; 2] = ["", "-journal"];
@@ -53,8 +53,9 @@ impl DirectoryLock {
             .open(&path)
             .map_err(|error| OpenError::io(&path, error))?;
         match file.try_lock() {
-            Ok(()) => Ok(Self { _file: file }),
-            Err(TryLockError::WouldBlock) => Err(OpenError::Locked { path: data_dir.to_owned() }),
+            // A restore that fails removes the file while it holds the lock. A removed file excludes no other process.
+            Ok(()) if !file.metadata().is_ok_and(|file| file.nlink() == 0) => Ok(Self { _file: file }),
+            Ok(()) | Err(TryLockError::WouldBlock) => Err(OpenError::Locked { path: data_dir.to_owned() }),
             Err(TryLockError::Error(error)) => Err(OpenError::io(&path, error)),
         }
     }

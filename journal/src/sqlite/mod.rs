@@ -31,7 +31,9 @@ mod wal_index;
 pub(crate) use self::errors::open_error;
 pub use self::journal::{SqliteJournal, SqliteOptions};
 pub use self::offline::read_events;
-pub use self::restore::{RestoreOptions, import_from, require_empty, restore};
+pub use self::restore::{
+    RestoreOptions, fill_directory, import_from, require_empty, restore, scratch_directory,
+};
 #[cfg(feature = "dqlite")]
 pub(crate) use self::verify::verify_replica;
 pub use self::verify::{Problem, Verification, verify};

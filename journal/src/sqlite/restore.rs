@@ -1,18 +1,22 @@
 //! Restores a snapshot, or imports another datastore, into a new data directory.
 //!
 //! The content gets a temporary name first: verify it, change it in one transaction, verify it again, and only then rename
-//! it. After a crash at any moment, no server starts in the data directory: it would begin an empty log. The directory must be
-//! emptied before the restore is repeated.
+//! it. After a crash at any moment, no server starts in the data directory: it would begin an empty log. The next
+//! restore removes what the crash has left. A restore that fails leaves nothing.
 
-use std::fs::File;
+use std::fs::{self, File, Permissions};
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 
 use model::Revision;
 use rusqlite::{Connection, Result};
+use tempfile::TempDir;
 
 use super::checkpoint::{complete, store_state};
-use super::database_file::{DATABASE_FILE, DirectoryLock, NewDatabase, check_header, migrate_file, vacuum};
+use super::database_file::{
+    DATABASE_FILE, DirectoryLock, LOCK_FILE, NewDatabase, check_header, migrate_file, vacuum,
+};
 use super::errors::open_error;
 use super::offline::{open, read_index};
 use super::verify::{Verification, verify_copy};
@@ -25,6 +29,8 @@ use crate::{OpenError, RestoreError};
 /// The file that is restored, until it is complete. The server recognizes an incomplete restore by the beginning of the name
 /// (`src/config/data_directory.rs`).
 const TEMPORARY_FILE: &str = "restoring.db";
+/// The beginning of the name of a directory for temporary files.
+const SCRATCH_PREFIX: &str = "restoring-";
 
 /// The highest revision with which a restored log may begin. No server gets there by counting, and as many remain for its
 /// writes.
@@ -67,6 +73,7 @@ pub fn restore(
         } else if let Some(file) = SnapshotFile::open(snapshot)? {
             store(&file, data_dir, to)
         } else {
+            check_header(snapshot)?;
             copy_file(snapshot, to)
         }
     })
@@ -78,12 +85,56 @@ pub fn import_from(
     data_dir: &Path,
     options: RestoreOptions,
 ) -> Result<Verification, RestoreError> {
-    create_log(source.path(), data_dir, options, |to| {
-        // A server rejects a directory with such a name in it, as an incomplete restore.
-        let scratch = tempfile::Builder::new().prefix("restoring-").tempdir_in(data_dir);
-        let scratch = scratch.map_err(|error| OpenError::io(data_dir, error))?;
-        store(source, scratch.path(), to)
-    })
+    create_log(source.path(), data_dir, options, |to| store(source, scratch_directory(data_dir)?.path(), to))
+}
+
+/// Creates a directory for temporary files. Only its owner has access, because they contain all secrets. A server rejects a data
+/// directory with one in it, as an incomplete restore.
+///
+/// # Errors
+/// The directory cannot be created.
+pub fn scratch_directory(parent: &Path) -> Result<TempDir, OpenError> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(SCRATCH_PREFIX).permissions(Permissions::from_mode(0o700));
+    builder.tempdir_in(parent).map_err(|error| OpenError::io(parent, error))
+}
+
+/// Runs `fill` while an empty data directory is locked. Removes what an interrupted restore has left before, and the lock and the
+/// directories that it has created if `fill` fails.
+///
+/// # Errors
+/// The directory is in use or not empty, or the error of `fill`.
+pub fn fill_directory<T, E: From<RestoreError>>(
+    data_dir: &Path,
+    fill: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    require_empty(data_dir)?;
+    let lock_file = data_dir.join(LOCK_FILE);
+    let is_missing = |path: &&Path| fs::symlink_metadata(path).is_err();
+    let created: Vec<_> = lock_file.ancestors().take_while(is_missing).collect();
+    let lock = DirectoryLock::acquire(data_dir);
+    if let Err(locked @ OpenError::Locked { .. }) = lock {
+        return Err(RestoreError::from(locked).into());
+    }
+    let prepare = || {
+        // Another restore may have ended since the first check.
+        for path in find_remains(data_dir)? {
+            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            removed.map_err(|error| OpenError::io(&path, error))?;
+        }
+        Ok::<_, RestoreError>(())
+    };
+    let (_lock, filled) = match lock {
+        Ok(lock) => (Some(lock), prepare().map_err(E::from).and_then(|()| fill())),
+        Err(error) => (None, Err(RestoreError::from(error).into())),
+    };
+    if filled.is_err() {
+        // The error of the restore matters more than these. A directory with other files stays.
+        for path in created {
+            drop(if path == lock_file { fs::remove_file(path) } else { fs::remove_dir(path) });
+        }
+    }
+    filled
 }
 
 /// Lets `fill` write the content to a database file, checks and changes it, and makes it the log of the data directory.
@@ -94,10 +145,33 @@ fn create_log(
     fill: impl FnOnce(&Path) -> Result<(), OpenError>,
 ) -> Result<Verification, RestoreError> {
     check_options(options)?;
-    require_empty(data_dir)?;
-    let _lock = DirectoryLock::acquire(data_dir)?;
-    let new = NewDatabase::create(data_dir, TEMPORARY_FILE)?;
-    fill(&new.path)?;
+    fill_directory(data_dir, || {
+        let new = NewDatabase::create(data_dir, TEMPORARY_FILE)?;
+        fill(&new.path)?;
+        let found = check_and_change(&new, source, options).map_err(|error| name_source(error, source))?;
+        new.publish()?;
+        Ok(found)
+    })
+}
+
+/// Lets an error about the content of the copy name the original.
+fn name_source(mut error: RestoreError, source: &Path) -> RestoreError {
+    if let RestoreError::Open(
+        OpenError::Foreign { path, .. }
+        | OpenError::Corrupt { path, .. }
+        | OpenError::NewerSchema { path, .. },
+    ) = &mut error
+    {
+        source.clone_into(path);
+    }
+    error
+}
+
+fn check_and_change(
+    new: &NewDatabase,
+    source: &Path,
+    options: RestoreOptions,
+) -> Result<Verification, RestoreError> {
     check_header(&new.path)?;
     let connection = Connection::open(&new.path).map_err(|error| open_error(&new.path, error))?;
     migrate_file(&connection, &new.path)?;
@@ -109,9 +183,7 @@ fn create_log(
     let changes = Changes::new(&before, options)?;
     apply_changes(&new.path, changes).map_err(|error| open_error(&new.path, error))?;
     // The options combine in many ways. A mistake in one of the changes must not become a server's log.
-    let after = require_consistent(&new.path, source)?;
-    new.publish()?;
-    Ok(after)
+    require_consistent(&new.path, source)
 }
 
 /// Etcd requires both options together: an increased revision without a compaction would leave a gap that watchers do
@@ -126,30 +198,48 @@ fn check_options(options: RestoreOptions) -> Result<(), RestoreError> {
 
 /// What an otherwise empty data directory may have: the locks of an earlier attempt, also for a member of a cluster, and what
 /// a new file system has.
-const NO_DATA: [&str; 4] = ["LOCK", "store-lock", "dqlite-lock", "lost+found"];
+const NO_DATA: [&str; 4] = [LOCK_FILE, "store-lock", "dqlite-lock", "lost+found"];
 
-/// Fails unless a data directory is missing or empty. A restore must not overwrite data, not even of a damaged log.
+/// Fails unless a data directory is missing or empty, except for what an interrupted restore has left. A restore must not
+/// overwrite data, not even of a damaged log.
 ///
 /// # Errors
 /// [`RestoreError::NotEmpty`], or the directory cannot be read.
 pub fn require_empty(data_dir: &Path) -> Result<(), RestoreError> {
+    find_remains(data_dir).map(drop)
+}
+
+/// The files and directories of an interrupted restore. Fails if there are others.
+fn find_remains(data_dir: &Path) -> Result<Vec<PathBuf>, RestoreError> {
+    let mut remains = Vec::new();
     if !data_dir.exists() {
-        return Ok(());
+        return Ok(remains);
     }
+    // Without a lock, no restore was here, and such names belong to an operator.
+    let was_locked = data_dir.join(LOCK_FILE).exists();
     let io = |error| OpenError::io(data_dir, error);
-    for entry in std::fs::read_dir(data_dir).map_err(io)? {
-        let name = entry.map_err(io)?.file_name();
-        if !NO_DATA.iter().any(|allowed| name == *allowed) {
+    for entry in fs::read_dir(data_dir).map_err(io)? {
+        let entry = entry.map_err(io)?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_temporary = match entry.file_type().map_err(io)?.is_dir() {
+            true => name.starts_with(SCRATCH_PREFIX),
+            false => name.trim_end_matches("-journal") == TEMPORARY_FILE,
+        };
+        if was_locked && is_temporary {
+            remains.push(entry.path());
+        } else if !NO_DATA.contains(&&*name) {
             return Err(RestoreError::NotEmpty { path: data_dir.to_owned(), found: name.into() });
         }
     }
-    Ok(())
+    Ok(remains)
 }
 
 /// Copies the database of a stopped server, and completes the copy with the write-ahead log.
 fn copy_directory(source: &Path, to: &Path) -> Result<(), OpenError> {
-    let _lock = DirectoryLock::acquire(source)?;
     let database = source.join(DATABASE_FILE);
+    // The lock would create a file in any other directory.
+    fs::metadata(&database).map_err(|error| OpenError::io(&database, error))?;
+    let _lock = DirectoryLock::acquire(source)?;
     // Opening it undoes an interrupted transaction, so it must come before the copy.
     let index = read_index(&open(&database)?, source)?;
     copy_file(&database, to)?;
