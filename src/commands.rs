@@ -207,7 +207,11 @@ fn import(flags: &ImportFlags) -> Result<()> {
             }
             print_warnings(&found.warnings);
             import_source(found.source.as_ref(), flags)?;
-            found.source.path().to_owned()
+            match &flags.sources[..] {
+                // The newest log may be in the copy of another node, whose place tells nothing about the product.
+                [own, _, ..] => own.clone(),
+                _ => found.source.path().to_owned(),
+            }
         }
         Some(url) => {
             let endpoint = Endpoint::connect(url, &flags.client, &how)?;

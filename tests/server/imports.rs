@@ -571,6 +571,19 @@ fn reports_users_omitted_rows_and_the_last_entry() {
     }
 }
 
+/// As in the guide for several nodes: the directory of this node comes first, and a copy has the newest log.
+#[cfg(feature = "dqlite")]
+#[test]
+fn prints_the_next_commands_for_the_product_of_this_node() {
+    let home = TempDir::new().expect("a directory");
+    let script = r#"mount -t tmpfs tmpfs /var && mkdir /var/snap && cp -r node3 /var/snap/microk8s &&
+        "$0" import /var/snap/microk8s node1 node2 --data-dir data"#;
+    let mut command = Command::new("unshare");
+    command.args(["--user", "--map-root-user", "--mount", "sh", "-c", script, BINARY]);
+    let output = command.current_dir(unpack("three-members-killed", home.path())).output().expect("unshare");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("no-k8s-dqlite"), "{output:?}");
+}
+
 #[test]
 fn rejects_members_that_do_not_belong_together() {
     let home = TempDir::new().expect("a directory");
