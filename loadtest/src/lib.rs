@@ -15,10 +15,11 @@ mod scenario;
 mod servers;
 mod sweep;
 pub mod testing;
+mod users;
 
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 use http::Uri;
 
@@ -75,6 +76,9 @@ struct RunArguments {
     server_pid: Vec<u32>,
     #[command(flatten)]
     tls: TlsArguments,
+    /// Log in as this user, on servers with authentication.
+    #[arg(long, value_name = "NAME:PASSWORD")]
+    user: Option<String>,
     /// Print JSON instead of text.
     #[arg(long)]
     json: bool,
@@ -103,8 +107,12 @@ pub fn main() -> ExitCode {
 
 /// Runs one scenario; false if operations failed.
 fn run(arguments: RunArguments) -> Result<bool> {
-    let RunArguments { scenario, endpoints, load, server_pid, tls, json } = arguments;
-    let plan = Plan { endpoints, dialer: tls.dialer()?, load, server_pids: server_pid, display: !json };
+    let RunArguments { scenario, endpoints, load, server_pid, tls, user, json } = arguments;
+    let mut plan = Plan { endpoints, dialer: tls.dialer()?, load, server_pids: server_pid, display: !json };
+    if let Some(user) = user {
+        let (name, password) = user.split_once(':').context("--user must be NAME:PASSWORD")?;
+        users::log_in(&mut plan, name, password)?;
+    }
     let report = scenario::run(scenario, &plan)?;
     if json {
         println!("{}", serde_json::to_string_pretty(&report)?);

@@ -12,6 +12,7 @@ use crate::arguments::LoadArguments;
 use crate::client::Dialer;
 use crate::load::Plan;
 use crate::scenario::{self, ScenarioName};
+use crate::users::enable_auth;
 
 /// Keys or leases at the start. Some scenarios end when they have used all of them.
 pub const KEYS: usize = 60;
@@ -40,6 +41,24 @@ pub fn scenarios() -> Vec<String> {
 ///
 /// If the scenario is unknown, or if the server is not reachable or rejects the initial data.
 pub fn run(name: &str, endpoint: &Uri, duration: Duration) -> Result<SmokeReport> {
+    run_after(|_| Ok(()), name, endpoint, duration)
+}
+
+/// Enables authentication, and [runs](run) a scenario as a user who has a permission for its prefix.
+///
+/// # Errors
+///
+/// As for [`run`], and if the server has users already.
+pub fn run_with_auth(name: &str, endpoint: &Uri, duration: Duration) -> Result<SmokeReport> {
+    run_after(enable_auth, name, endpoint, duration)
+}
+
+fn run_after(
+    prepare: fn(&mut Plan) -> Result<()>,
+    name: &str,
+    endpoint: &Uri,
+    duration: Duration,
+) -> Result<SmokeReport> {
     let scenario = ScenarioName::from_str(name, false).ok();
     let scenario = scenario.with_context(|| format!("unknown scenario {name:?}"))?;
     let load = LoadArguments {
@@ -57,13 +76,14 @@ pub fn run(name: &str, endpoint: &Uri, duration: Duration) -> Result<SmokeReport
         prefix: format!("/smoke/{name}"),
         ..LoadArguments::default()
     };
-    let plan = Plan {
+    let mut plan = Plan {
         endpoints: vec![endpoint.clone()],
         dialer: Dialer::default(),
         load,
         server_pids: Vec::new(),
         display: false,
     };
+    prepare(&mut plan)?;
     let summary = scenario::run(scenario, &plan)?.summary;
     Ok(SmokeReport {
         operations: summary.completed,

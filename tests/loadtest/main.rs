@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use loadtest::nodes::{Cluster, ClusterConfig, Program};
-use loadtest::testing::{KEYS, SmokeReport, run, scenarios};
+use loadtest::testing::{KEYS, SmokeReport, run, run_with_auth, scenarios};
 use tempfile::TempDir;
 
 /// First duration of a scenario that does not end by itself.
@@ -79,6 +79,17 @@ fn compacts_during_writes() {
     let report = Server::start().run("compaction", LONG);
     assert_eq!(report.kinds["compaction"], 1, "{report:?}");
     assert!(report.kinds["put-before"] > 0, "{report:?}");
+}
+
+/// Filling the prefix needs the token, too.
+#[test]
+fn runs_as_a_user() {
+    let server = Server::start();
+    let endpoint = &server.cluster.members()[0].endpoint;
+    let report = run_with_auth("get", endpoint, SHORT).expect("a run");
+    assert!(report.errors.is_empty(), "{report:?}");
+    let anonymous = run("get", endpoint, SHORT).expect_err("authentication is enabled");
+    assert!(format!("{anonymous:#}").contains("user%20name%20is%20empty"), "{anonymous:#}");
 }
 
 /// Servers such as kine accept only transactions on one object.

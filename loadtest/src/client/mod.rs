@@ -16,7 +16,7 @@ use anyhow::{Context, Result};
 use bytes::{Buf, Bytes};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, Request, Uri};
+use http::{HeaderMap, HeaderValue, Request, Uri};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -43,6 +43,8 @@ pub(crate) fn runtime() -> Result<Runtime> {
 pub struct Dialer {
     /// `None` if there are no certificates; `https://` endpoints are then errors.
     tls: Option<Arc<ClientConfig>>,
+    /// The token of a user, for all gRPC calls.
+    token: Option<HeaderValue>,
 }
 
 /// A plain or a TLS socket.
@@ -73,7 +75,13 @@ impl Dialer {
                 config.with_client_auth_cert(certificates(certificate)?, key)?
             }
         };
-        Ok(Self { tls: Some(Arc::new(config)) })
+        Ok(Self { tls: Some(Arc::new(config)), token: None })
+    }
+
+    /// Sends this token with the calls of all later connections.
+    pub(crate) fn set_token(&mut self, token: &str) -> Result<()> {
+        self.token = Some(token.parse()?);
+        Ok(())
     }
 
     /// Connects to `endpoint`, such as `http://127.0.0.1:2379`. A task of the current runtime
@@ -95,7 +103,9 @@ impl Dialer {
         // Requests are small; Nagle's algorithm would delay them until the previous one is
         // acknowledged.
         socket.set_nodelay(true)?;
-        Connection::over(self.secure(socket, endpoint, b"h2").await?, endpoint, window).await
+        let connection =
+            Connection::over(self.secure(socket, endpoint, b"h2").await?, endpoint, window).await?;
+        Ok(Connection { token: self.token.clone(), ..connection })
     }
 
     /// Starts TLS if the endpoint needs it, with this protocol in the ALPN negotiation.
@@ -164,6 +174,8 @@ pub(crate) struct Connection {
     sender: SendRequest<Bytes>,
     /// Scheme and authority of every request.
     endpoint: Uri,
+    /// The token of a user, for every request.
+    token: Option<HeaderValue>,
 }
 
 impl Connection {
@@ -180,19 +192,22 @@ impl Connection {
             .with_context(|| format!("the HTTP/2 handshake with {endpoint} failed"))?;
         // Every call on the connection reports its error, so the driver's result is not needed.
         tokio::spawn(driver);
-        Ok(Self { sender, endpoint: endpoint.clone() })
+        Ok(Self { sender, endpoint: endpoint.clone(), token: None })
     }
 
     /// Prepares calls of one method, such as `/etcdserverpb.KV/Put`.
     pub(crate) fn route(&self, method: &'static str) -> Result<Route> {
         let mut parts = self.endpoint.clone().into_parts();
         parts.path_and_query = Some(method.parse()?);
-        let head = Request::post(Uri::from_parts(parts)?)
+        let mut head = Request::post(Uri::from_parts(parts)?)
             .header("content-type", "application/grpc")
             // gRPC servers may reject requests without this header, because the status is a
             // trailer.
             .header("te", "trailers")
             .body(())?;
+        if let Some(token) = &self.token {
+            head.headers_mut().insert("token", token.clone());
+        }
         Ok(Route { sender: self.sender.clone(), head })
     }
 }

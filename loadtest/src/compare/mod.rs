@@ -25,6 +25,7 @@ use crate::arguments::{LoadArguments, ServerArguments};
 use crate::nodes::Program;
 use crate::scenario::{self, ScenarioName};
 use crate::servers::{Servers, etcd, taffrail, workspace};
+use crate::users::enable_auth;
 pub(crate) use resources::disk_usage;
 use results::{Against, verdicts};
 pub(crate) use results::{Results, RowResult, Verdict, cells, rounded};
@@ -155,7 +156,8 @@ impl Comparison {
     fn sample(&self, program: &Program, row: &Row) -> Sample {
         let (workspace, effort) = (self.workspace.path(), self.effort);
         let sample = match &row.measurement {
-            Measurement::Load(scenario, load) => self.run_load(program, *scenario, load),
+            Measurement::Load(scenario, load) => self.run_load(program, *scenario, load, false),
+            Measurement::LoadOfUser(scenario, load) => self.run_load(program, *scenario, load, true),
             Measurement::Store(keys) => resources::measure_store(program, workspace, *keys),
             Measurement::Start(keys) => resources::filled_server(program, &[], workspace, *keys)
                 .and_then(|(mut server, _)| resources::restart(&mut server)),
@@ -174,10 +176,19 @@ impl Comparison {
         sample
     }
 
-    /// Runs a scenario on a new server.
-    fn run_load(&self, program: &Program, name: ScenarioName, load: &LoadArguments) -> Result<Sample> {
+    /// Runs a scenario on a new server, with authentication or without.
+    fn run_load(
+        &self,
+        program: &Program,
+        name: ScenarioName,
+        load: &LoadArguments,
+        auth: bool,
+    ) -> Result<Sample> {
         let server = Servers::start(program, 1, &[], self.workspace.path())?;
-        let plan = server.plan(&[0], load.clone());
+        let mut plan = server.plan(&[0], load.clone());
+        if auth {
+            enable_auth(&mut plan)?;
+        }
         let sample = Sample::from_report(scenario::run(name, &plan)?);
         drop(server);
         match name {

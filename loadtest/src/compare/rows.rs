@@ -27,6 +27,8 @@ pub(super) struct Row {
 pub(super) enum Measurement {
     /// A scenario on one server.
     Load(ScenarioName, LoadArguments),
+    /// The same with authentication, as a user who has a permission for the prefix.
+    LoadOfUser(ScenarioName, LoadArguments),
     /// Memory after a full list, disk usage and start with this number of keys.
     Store(usize),
     /// The start with this number of keys.
@@ -298,6 +300,11 @@ pub(super) fn limit_rows(effort: Effort) -> Vec<Row> {
         let load = LoadArguments { keys: 1000, ..effort.load(shape) };
         effort.limit(name, Measurement::Load(scenario, load), &[])
     };
+    // Right after the row without authentication, because the speed of a machine drifts.
+    let with_auth = |name, scenario, few_keys| {
+        let load = LoadArguments { keys: 1000, ..effort.load((64, 4)) };
+        effort.limit(name, Measurement::LoadOfUser(scenario, load), &[other_row(ServerCpu, few_keys, 1.1)])
+    };
     // CPU per operation may grow with the logarithm: log 1,000,000 / log 1,000.
     let many_keys = |name, scenario, shape, few_keys| {
         let load = LoadArguments { keys: effort.choose(1_000_000, 100_000), ..effort.load(shape) };
@@ -343,8 +350,10 @@ pub(super) fn limit_rows(effort: Effort) -> Vec<Row> {
             &[absolute(Growth, 95.4)],
         ),
         few_keys("get-few-keys", Get, (64, 4)),
+        with_auth("get-auth", Get, "get-few-keys"),
         many_keys("get-many-keys", Get, (64, 4), "get-few-keys"),
         few_keys("put-few-keys", Put, (64, 4)),
+        with_auth("put-auth", Put, "put-few-keys"),
         many_keys("put-many-keys", Put, (64, 4), "put-few-keys"),
         few_keys("page-few-keys", Page, (1, 1)),
         many_keys("page-many-keys", Page, (1, 1), "page-few-keys"),
