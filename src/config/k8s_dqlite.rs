@@ -3,61 +3,12 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{ArgAction, Args, Command};
+use clap::{ArgAction, Args};
 
 use super::values::go_bool;
 
 /// The data directory in the storage directory.
 const DATA_DIR: &str = "taffrail";
-
-/// Parts of the name of a flag that restricts access.
-const PROTECTING: [&str; 13] = [
-    "allow", "auth", "-ca-", "cert", "cipher", "crl", "encrypt", "key", "password", "secur", "ssl", "tls",
-    "token",
-];
-
-/// Removes the flags that no known release of k8s-dqlite has from its arguments, and returns a warning about them. A flag of another
-/// release must not keep a cluster down.
-///
-/// # Errors
-/// If it is not safe to ignore one of them.
-pub(super) fn remove_unknown(arguments: &mut Vec<OsString>) -> Result<Option<String>, String> {
-    let command = K8sDqliteFlags::augment_args(Command::new("k8s-dqlite"));
-    let names = command
-        .get_arguments()
-        .flat_map(|flag| flag.get_all_aliases().into_iter().flatten().chain(flag.get_long()));
-    let known: Vec<_> = names.chain(["help"]).collect();
-    let (mut given, mut unknown) = (Vec::new(), Vec::new());
-    let mut rest = std::mem::take(arguments).into_iter().peekable();
-    while let Some(argument) = rest.next() {
-        let text = argument.to_string_lossy().into_owned();
-        match text.strip_prefix("--").and_then(|flag| flag.split('=').next()) {
-            Some(name) if !known.contains(&name) => {
-                rest.next_if(|value| !text.contains('=') && !value.as_encoded_bytes().starts_with(b"-"));
-                unknown.push(format!("--{name}"));
-            }
-            name => {
-                given.extend(name.map(str::to_owned));
-                arguments.push(argument);
-            }
-        }
-    }
-    for flag in &unknown {
-        let reason = match () {
-            () if flag == "--etcd-mode" => "its data are those of an etcd: use taffrail import",
-            () if PROTECTING.iter().any(|part| flag.contains(part)) => {
-                "the server would be less secure without it"
-            }
-            // The defaults are an empty directory, and a port that every user can reach.
-            () if !["storage-dir", "listen"].iter().all(|name| given.iter().any(|given| given == name)) => {
-                "unknown flags are ignored only if --storage-dir and --listen are set"
-            }
-            () => continue,
-        };
-        return Err(format!("{flag} is not supported: {reason}"));
-    }
-    Ok((!unknown.is_empty()).then(|| format!("unknown flags have no effect: {}", unknown.join(", "))))
-}
 
 /// The flags of `taffrail k8s-dqlite`.
 #[derive(Clone, Debug, Args)]

@@ -289,14 +289,10 @@ pub(crate) fn load(
     if arguments.first().is_some_and(|program| Path::new(program).file_name() == Some(K8S_DQLITE.as_ref())) {
         arguments.insert(1, K8S_DQLITE.into());
     }
-    let mut unknown = None;
-    if arguments.get(1).is_some_and(|subcommand| subcommand == K8S_DQLITE) {
-        unknown = k8s_dqlite::remove_unknown(&mut arguments).map_err(ConfigError::Invalid)?;
-    }
     let mut parsed = sources::parse(arguments.into_iter(), environment.iter().cloned())?;
     if let Some(Subcommands::K8sDqlite(given)) = parsed.flags.command {
         parsed = sources::parse(given.server_arguments().into_iter(), environment.into_iter())?;
-        parsed.warnings.extend(given.warning().into_iter().chain(unknown));
+        parsed.warnings.extend(given.warning());
     }
     match parsed.flags {
         CommandLine { version: true, .. } => Ok(Action::PrintVersion),

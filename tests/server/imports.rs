@@ -365,16 +365,8 @@ async fn takes_the_place_of_k8s_dqlite() {
     let storage = unpack(name, home.path());
     let before = files(&storage);
     // Flags of several releases. Those without an effect here must not stop the start.
-    let flags = [
-        "--enable-tls=false",
-        "--min-tls-version",
-        "tls13",
-        "--admission-control-policy=limit",
-        "--otel",
-        "--new",
-        "1",
-        "--newer=2",
-    ];
+    let flags =
+        ["--enable-tls=false", "--min-tls-version", "tls13", "--admission-control-policy=limit", "--otel"];
     let socket = home.path().join("kine.sock:12379");
     let command = || ServerCommand::k8s_dqlite(&storage).flags(&flags);
     let server = command().listen(&format!("unix://{}", socket.display())).start();
@@ -402,24 +394,15 @@ async fn takes_the_place_of_k8s_dqlite() {
 }
 
 #[test]
-fn prints_its_version_as_k8s_dqlite_and_rejects_flags_that_are_unsafe_to_ignore() {
+fn prints_its_version_as_k8s_dqlite_and_rejects_unknown_flags() {
     let run = |arguments: &[&str]| {
         let output = Command::new(BINARY).arg("k8s-dqlite").args(arguments).output().expect("started");
         (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).expect("text"))
     };
     let (code, output) = run(&["version"]);
     assert!(code == Some(0) && output.contains("Taffrail Version: "), "{output}");
-    for (flags, reason) in [
-        (["--storage-dir=/dev/null", "--client-ca-file=ca.crt"], "less secure"),
-        (["--storage-dir=/dev/null", "--etcd-mode"], "use taffrail import"),
-        (
-            ["--storage-dir=/dev/null", "--lisen=unix://kine.sock"],
-            "only if --storage-dir and --listen are set",
-        ),
-    ] {
-        let (code, output) = run(&flags);
-        assert!(code == Some(2) && output.contains(reason), "{output}");
-    }
+    let (code, output) = run(&["--storage-dir=/dev/null", "--client-ca-file=ca.crt"]);
+    assert!(code == Some(2) && output.contains("--client-ca-file"), "{output}");
 }
 
 #[cfg(feature = "dqlite")]
