@@ -6,16 +6,23 @@
 //! ones, pass without a copy.
 //!
 //! tonic also keeps the buffer of a decompressed message while its stream is open, and a watch or a lock can wait forever.
-//! Their messages may therefore be only a few times larger than what arrived.
+//! Their messages may therefore be only a few times larger than what arrived. Reads and writes may have larger ones, but only
+//! a few of them run at the same time.
+//!
+//! In a call with a single request, tonic keeps the decoded message until the client ends its stream. So the end of that
+//! message passes only then.
 
 use std::error::Error;
 use std::io::{self, Read as _};
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use flate2::read::GzDecoder;
+use futures_util::future::BoxFuture;
 use http_body::{Body as HttpBody, Frame};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
 /// The length of the prefix of a gRPC message: a flag for compression and four bytes for the length.
@@ -29,6 +36,25 @@ const RESERVED_PER_BYTE: usize = 8;
 const INFLATED_PER_BYTE: usize = 8;
 /// Such a message may have this length in any case.
 const SMALL_INFLATED: usize = 64 << 10;
+/// Limits the reads and writes whose message grows by more; others wait.
+static INFLATED_CALLS: Semaphore = Semaphore::const_new(8);
+
+/// Takes the permit of a call whose message grows a lot. The call keeps a clone until it responds, because tonic drops the body.
+pub(crate) type InflatedPermit = Arc<OnceLock<SemaphorePermit<'static>>>;
+
+/// The messages that a body still has for tonic.
+enum Messages {
+    /// Any number.
+    Stream,
+    /// A single one.
+    Single,
+    /// The end of the single one, which passes when the body ends. As in grpc-go, further messages have no effect.
+    Arrived(Bytes),
+    /// The same after the end of the body, until the call has its permit.
+    Waiting(BoxFuture<'static, Bytes>),
+    /// None.
+    Ended,
+}
 
 /// The body of a gRPC request. A message that is cut off is an error, with grpc-go's code and text.
 pub(crate) struct RequestBody<B> {
@@ -41,11 +67,15 @@ pub(crate) struct RequestBody<B> {
     remaining: usize,
     /// The beginning of a message that is held back.
     held: BytesMut,
+    messages: Messages,
+    /// For a single request that may be compressed, in a call that is not long.
+    permit: Option<InflatedPermit>,
 }
 
 impl<B> RequestBody<B> {
     pub(crate) fn new(body: B, max_message_bytes: usize) -> Self {
-        Self { body, max_message_bytes, is_long: false, remaining: 0, held: BytesMut::new() }
+        let (held, messages) = (BytesMut::new(), Messages::Stream);
+        Self { body, max_message_bytes, is_long: false, remaining: 0, held, messages, permit: None }
     }
 
     /// The body of a call that may wait forever.
@@ -53,8 +83,16 @@ impl<B> RequestBody<B> {
         Self { is_long: true, ..Self::new(body, max_message_bytes) }
     }
 
+    /// The same for a method with a single request.
+    pub(crate) fn single(self, permit: Option<InflatedPermit>) -> Self {
+        Self { messages: Messages::Single, permit, ..self }
+    }
+
     /// Takes the next bytes. Returns those that may pass.
     fn receive(&mut self, data: Bytes) -> Result<Option<Bytes>, Status> {
+        if matches!(self.messages, Messages::Arrived(_)) {
+            return Ok(None);
+        }
         if self.held.is_empty() {
             return self.pass(data);
         }
@@ -73,6 +111,11 @@ impl<B> RequestBody<B> {
             let part = self.remaining.min(data.len() - passed);
             self.remaining -= part;
             passed += part;
+            if part > 0 && self.remaining == 0 && matches!(self.messages, Messages::Single) {
+                data.truncate(passed);
+                self.messages = Messages::Arrived(data);
+                return Ok(None);
+            }
             if passed == data.len() {
                 return Ok(Some(data));
             }
@@ -81,6 +124,9 @@ impl<B> RequestBody<B> {
                 data.truncate(passed);
                 return Ok((passed > 0).then_some(data));
             };
+            if data[passed] != 1 {
+                self.permit = None;
+            }
             self.remaining = length;
         }
     }
@@ -96,10 +142,26 @@ impl<B> RequestBody<B> {
             true
         } else if *flag == 1 && self.is_long {
             message.get(..length).map(check_inflated).transpose()?.is_some()
+        } else if *flag == 1 && self.permit.is_some() {
+            message.len() >= length
         } else {
             length <= SMALL_MESSAGE.max(beginning.len().saturating_mul(RESERVED_PER_BYTE))
         };
         Ok(may_pass.then_some(PREFIX_BYTES + length))
+    }
+
+    /// Passes the end of a single message at the end of the body, unless it must wait for a permit.
+    fn release(&mut self, message: Bytes) -> Option<Bytes> {
+        let grows = || message.get(PREFIX_BYTES..).is_some_and(|content| check_inflated(content).is_err());
+        let Some(permit) = self.permit.take().filter(|_| grows()) else {
+            self.messages = Messages::Ended;
+            return Some(message);
+        };
+        self.messages = Messages::Waiting(Box::pin(async move {
+            let _never_closed = INFLATED_CALLS.acquire().await.map(|acquired| permit.set(acquired));
+            message
+        }));
+        None
     }
 
     /// Checks that the body does not end within a message.
@@ -137,6 +199,15 @@ where
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = self.get_mut();
         loop {
+            match &mut this.messages {
+                Messages::Waiting(waiting) => {
+                    let message = ready!(waiting.as_mut().poll(context));
+                    this.messages = Messages::Ended;
+                    return Poll::Ready(Some(Ok(Frame::data(message))));
+                }
+                Messages::Ended => return Poll::Ready(None),
+                _ => {}
+            }
             let frame =
                 ready!(Pin::new(&mut this.body).poll_frame(context)).transpose().map_err(Into::into)?;
             return Poll::Ready(match frame.map(Frame::into_data) {
@@ -144,6 +215,11 @@ where
                     Some(data) => Some(Ok(Frame::data(data))),
                     None => continue,
                 },
+                _ if let Messages::Arrived(message) = &mut this.messages => {
+                    let message = std::mem::take(message);
+                    let Some(message) = this.release(message) else { continue };
+                    Some(Ok(Frame::data(message)))
+                }
                 Some(Err(trailers)) => Some(this.end().map(|()| trailers).map_err(Into::into)),
                 None => this.end().err().map(|cut_off| Err(cut_off.into())),
             });
@@ -151,7 +227,8 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream() && self.held.is_empty() && self.remaining == 0
+        let is_holding = matches!(self.messages, Messages::Arrived(_) | Messages::Waiting(_));
+        self.body.is_end_stream() && !is_holding && self.held.is_empty() && self.remaining == 0
     }
 }
 
@@ -205,6 +282,25 @@ mod tests {
         assert_eq!(receive(6, enough - 1), None);
         assert_eq!(receive(enough - 1, enough + 1), Some(message.slice(..enough + 1)));
         assert_eq!(receive(enough + 1, message.len()), Some(message.slice(enough + 1..)));
+    }
+
+    #[tokio::test]
+    async fn a_single_request_is_complete_only_at_the_end_of_the_body() {
+        for first in [message(0), message(3), message(100_000)] {
+            for size in [1, 6, 16_384] {
+                let end = stream::empty::<Result<Frame<Bytes>, Status>>();
+                let mut body = RequestBody::new(StreamBody::new(end), MAX).single(None);
+                let mut passed = Vec::new();
+                for piece in [first.clone(), message(9)].concat().chunks(size) {
+                    passed.extend(
+                        body.receive(Bytes::copy_from_slice(piece)).expect("valid").unwrap_or_default(),
+                    );
+                }
+                assert!(passed.len() < first.len(), "pieces of {size}");
+                passed.extend(body.collect().await.expect("a whole message").to_bytes());
+                assert!(passed == first, "pieces of {size}");
+            }
+        }
     }
 
     #[test]

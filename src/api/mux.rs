@@ -29,18 +29,22 @@ use tracing::instrument::{Instrument as _, Instrumented};
 
 use super::authentication::CommonName;
 use super::context::Context;
-use super::grpc::{CallFuture, Services};
+use super::grpc::{CallFuture, ENCODING, Services};
 use super::pages::{self, PageState};
 use super::{access, gateway};
 use crate::config::{Access, Config};
 use crate::observability::logging::REQUEST_SPANS;
 use crate::observability::metrics::{Call, ClientCalls, MeteredRequestBody, MeteredResponseBody, RpcMetrics};
-use crate::request_body::RequestBody;
+use crate::request_body::{InflatedPermit, RequestBody};
 use crate::response_memory::{ResponseMemory, SendProgress};
 use crate::transport::{ClientService, Traffic};
 
 /// The beginning of the paths of reads and writes.
 const KV_PATH: &str = "/etcdserverpb.KV/";
+/// The only read that waits for its client.
+const RANGE_STREAM_PATH: &str = "/etcdserverpb.KV/RangeStream";
+/// The methods with a stream of requests.
+const STREAM_PATHS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 
 /// The request handlers of the server, for all its listeners.
 pub(crate) struct Handlers {
@@ -149,21 +153,26 @@ impl Mux {
                 let call = self.calls.begin(&request);
                 // Others than reads and writes may wait forever: watches, keep-alives, locks and elections. Authentication
                 // may be enabled meanwhile.
-                let is_kv = request.uri().path().starts_with(KV_PATH);
-                let (new_body, common_name): (fn(_, _) -> _, _) = match is_kv {
+                let path = request.uri().path();
+                let is_short = path.starts_with(KV_PATH) && path != RANGE_STREAM_PATH;
+                let is_single = is_short || !STREAM_PATHS.contains(&path);
+                let (new_body, common_name): (fn(_, _) -> _, _) = match is_short {
                     true => (RequestBody::new, self.user()),
                     false => (RequestBody::of_long_call, self.common_name.as_ref()),
                 };
+                let permit =
+                    (is_short && request.headers().contains_key(ENCODING)).then(InflatedPermit::default);
                 let mut request = request.map(|body| {
-                    new_body(MeteredRequestBody::new(body, call.clone()), self.max_message_bytes)
+                    let body = new_body(MeteredRequestBody::new(body, call.clone()), self.max_message_bytes);
+                    if is_single { body.single(permit.clone()) } else { body }
                 });
                 if let Some(common_name) = common_name {
                     request.extensions_mut().insert(common_name.clone());
                 }
-                if !is_kv {
+                if !is_short {
                     request.extensions_mut().insert(Arc::clone(&self.progress));
                 }
-                Routed::Grpc { future: grpc.call(request), call: Some(call) }
+                Routed::Grpc { future: grpc.call(request), call: Some(call), permit }
             }
             _ if self.user().is_some() && is_gateway(request.uri().path()) => {
                 let mut rejection = Router::new().fallback(reject_common_name);
@@ -249,6 +258,7 @@ pin_project! {
             #[pin]
             future: CallFuture,
             call: Option<Call>,
+            permit: Option<InflatedPermit>,
         },
         Http {
             #[pin]
@@ -273,8 +283,9 @@ impl Future for ResponseFuture {
     fn poll(self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let response = match this.routed.project() {
-            RoutedProjection::Grpc { future, call } => {
+            RoutedProjection::Grpc { future, call, permit } => {
                 let response = ready!(future.poll(context))?;
+                *permit = None;
                 call.take().expect("a future is not polled after its end").respond(response)
             }
             RoutedProjection::Http { future } => {

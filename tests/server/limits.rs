@@ -233,16 +233,39 @@ async fn announced_requests_take_no_memory() {
     assert!(resident < 200 && allocated < 200, "41 kB of requests take {resident} MiB of {allocated}");
 }
 
+#[test]
+fn compressed_requests_take_little_memory() {
+    let (server, _directory) = Server::start(&[]);
+    let before = server.peak_mib();
+    let key = vec![b'a'; 2_000_000].into();
+    let message = http2::compressed(&RangeRequest { key, range_end: "b".into(), ..RangeRequest::default() });
+    let mut client = http2_connection(&server);
+    client.write_all(&http2::NO_WINDOW).unwrap();
+    // The requests exceed the initial window of a connection.
+    http2::read_until(&mut client, http2::WINDOW_UPDATE_FRAME);
+    let streams = || (0..100).map(|number| 2 * number + 1);
+    for stream in streams() {
+        client.write_all(&http2::open_gzip_call(stream, "/etcdserverpb.KV/Range", &message)).unwrap();
+    }
+    let received = r#"grpc_server_msg_received_total{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+    let sent = Instant::now();
+    while metric(&server, received) < 100 {
+        assert!(sent.elapsed() < TIMEOUT, "the server does not take the calls");
+    }
+    client.write_all(&streams().flat_map(http2::end_stream).collect::<Vec<_>>()).unwrap();
+    streams().for_each(|_| http2::read_until(&mut client, http2::HEADERS_FRAME));
+    let peak = server.peak_mib().saturating_sub(before);
+    assert!(peak < 120, "200 kB of requests take {peak} MiB");
+}
+
 #[tokio::test]
 async fn unread_short_lists_take_little_memory() {
-    /// Settings that give each stream a flow control window of zero.
-    const NO_WINDOW: [u8; 15] = [0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0];
     let (server, _directory) = Server::start(&[]);
     kv_client(&server).await.txn(transaction_of(2)).await.unwrap();
     let before = server.allocated_mib();
     let mut unread = http2_connection(&server);
     unread.set_nodelay(true).unwrap();
-    unread.write_all(&NO_WINDOW).unwrap();
+    unread.write_all(&http2::NO_WINDOW).unwrap();
     let list =
         RangeRequest { key: "k/".into(), range_end: "k0".into(), limit: 1 << 20, ..RangeRequest::default() };
     for number in 0..600 {

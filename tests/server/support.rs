@@ -178,6 +178,11 @@ impl Server {
         self.memory_mib("VmRSS:")
     }
 
+    /// The most resident memory so far, in MiB.
+    pub(crate) fn peak_mib(&self) -> u64 {
+        self.memory_mib("VmHWM:")
+    }
+
     /// Allocated memory in MiB, also if it was never used. The operating system may have to provide it at any time.
     pub(crate) fn allocated_mib(&self) -> u64 {
         self.memory_mib("VmData:")

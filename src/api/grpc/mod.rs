@@ -59,7 +59,7 @@ use range_response::{AttachedBody, EncodedBody};
 /// The metadata with the version of the client's library.
 const CLIENT_API_VERSION: &str = "client-api-version";
 /// The compression of the messages of a request.
-const ENCODING: &str = "grpc-encoding";
+pub(super) const ENCODING: &str = "grpc-encoding";
 /// tonic's error for a unary call without a message. For grpc-go, its stream has ended.
 const MISSING_MESSAGE: &str = "Missing request message.";
 /// The compressions that a client accepts.

@@ -3,6 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use prost::Message;
 
 use super::{Server, TIMEOUT};
@@ -12,10 +14,13 @@ const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 pub(crate) const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
 /// Adds 1 GiB to the flow control window of the connection. Each stream keeps its 64 KiB.
 pub(crate) const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 0, 0x40, 0, 0, 0];
+/// Settings that give each stream a flow control window of zero.
+pub(crate) const NO_WINDOW: [u8; 15] = [0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0];
 /// Types of frames.
 pub(crate) const DATA_FRAME: u8 = 0;
 pub(crate) const HEADERS_FRAME: u8 = 1;
 pub(crate) const PING_FRAME: u8 = 6;
+pub(crate) const WINDOW_UPDATE_FRAME: u8 = 8;
 
 /// Opens an HTTP/2 connection on which the test writes every frame itself.
 pub(crate) fn http2_connection(server: &Server) -> TcpStream {
@@ -70,6 +75,25 @@ fn message(stream: u32, request: &impl Message) -> Vec<u8> {
     let request = request.encode_to_vec();
     let prefix = [&[0], &u32::try_from(request.len()).unwrap().to_be_bytes()[..]].concat();
     frame(DATA_FRAME, 1, stream, &[prefix, request].concat())
+}
+
+/// A compressed message with its prefix.
+pub(crate) fn compressed(request: &impl Message) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(&request.encode_to_vec()).unwrap();
+    let content = encoder.finish().unwrap();
+    [&[1], &u32::try_from(content.len()).unwrap().to_be_bytes()[..], &content].concat()
+}
+
+/// A call with a [`compressed`] message, whose client does not end its stream.
+pub(crate) fn open_gzip_call(stream: u32, path: &str, message: &[u8]) -> Vec<u8> {
+    let headers = call_headers_with(stream, path, &[("grpc-encoding", "gzip")]);
+    [headers, frame(DATA_FRAME, 0, stream, message)].concat()
+}
+
+/// The frame with which a client ends its stream.
+pub(crate) fn end_stream(stream: u32) -> Vec<u8> {
+    frame(DATA_FRAME, 1, stream, &[])
 }
 
 /// A call that announces a request of this length, and sends its first byte.
