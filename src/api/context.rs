@@ -50,6 +50,12 @@ impl RequestLimits {
     pub(crate) fn max_message_bytes(&self) -> usize {
         self.max_request_bytes.saturating_add(Self::MESSAGE_OVERHEAD)
     }
+
+    /// The most conditions and operations of a transaction with all nested ones, and the most elements in the lists of a JSON
+    /// request. etcd's rule for nested transactions permits any total; its default permits 25,000 in two levels.
+    pub(crate) fn max_elements(&self) -> usize {
+        self.max_txn_ops.saturating_mul(10).max(32_768)
+    }
 }
 
 /// The metadata by which a client requires a leader (`clientv3.WithRequireLeader`). kube-apiserver sets it

@@ -43,6 +43,7 @@ use tonic::service::Routes;
 use tonic::{Code, Status, Streaming};
 use tower::Service;
 
+use super::context::RequestLimits;
 use super::json::{parse, write};
 use crate::observability::metrics::{ClientCalls, MeteredRequestBody, MeteredResponseBody, RpcMetrics};
 use crate::response_memory::ResponseMemory;
@@ -66,11 +67,11 @@ static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
         .expect("the compiler of the messages wrote the descriptors")
 });
 
-/// The gateway to the services of `routes`, whose messages have at most `max_message_bytes`.
+/// The gateway to the services of `routes`.
 pub(super) fn router(
     routes: &Routes,
     calls: &Arc<RpcMetrics>,
-    max_message_bytes: usize,
+    limits: RequestLimits,
     responses: &Arc<ResponseMemory>,
 ) -> Router {
     let routes = MeteredRoutes { routes: routes.clone(), calls: calls.of_client("JSON gateway".to_owned()) };
@@ -85,7 +86,7 @@ pub(super) fn router(
             // Some methods have two paths.
             for (_, path) in PATHS.iter().filter(|(name, _)| *name == method.full_name()) {
                 for prefix in PREFIXES {
-                    let method = Method::new(&routes, &method, max_message_bytes, responses);
+                    let method = Method::new(&routes, &method, limits, responses);
                     // The handler checks the HTTP method: axum would add an `Allow` header, which etcd does not.
                     let call = any(move |request: Request| method.clone().call(request));
                     router = router.route(&format!("{prefix}{path}"), call);
@@ -134,6 +135,8 @@ struct Method {
     is_streaming: bool,
     /// The most bytes of JSON for one message.
     max_json_bytes: usize,
+    /// The most elements in its lists.
+    max_elements: usize,
     /// Counts the responses.
     responses: Arc<ResponseMemory>,
 }
@@ -142,7 +145,7 @@ impl Method {
     fn new(
         routes: &MeteredRoutes,
         method: &MethodDescriptor,
-        max_message_bytes: usize,
+        limits: RequestLimits,
         responses: &Arc<ResponseMemory>,
     ) -> Self {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
@@ -152,7 +155,8 @@ impl Method {
             input: method.input(),
             output: method.output(),
             is_streaming: method.is_client_streaming() || method.is_server_streaming(),
-            max_json_bytes: max_message_bytes.saturating_mul(JSON_OVERHEAD),
+            max_json_bytes: limits.max_message_bytes().saturating_mul(JSON_OVERHEAD),
+            max_elements: limits.max_elements(),
             responses: Arc::clone(responses),
         }
     }
@@ -179,7 +183,8 @@ impl Method {
         if body.len() > INLINE_BYTES {
             offload_current_request().await;
         }
-        let request = tonic::Request::from_parts(metadata, Extensions::default(), parse(&body, &self.input)?);
+        let message = parse(&body, &self.input, self.max_elements)?;
+        let request = tonic::Request::from_parts(metadata, Extensions::default(), message);
         let (mut client, codec) = self.client();
         // The services are always ready, but tonic's client requires the call.
         let Ok(()) = client.ready().await;
@@ -220,7 +225,7 @@ impl Method {
             end: ValueEnd::default(),
             max_json_bytes: self.max_json_bytes,
         };
-        tokio::spawn(requests.forward(self.input.clone(), messages, failure));
+        tokio::spawn(requests.forward(self.input.clone(), self.max_elements, messages, failure));
         let (mut client, codec) = self.client();
         let Ok(()) = client.ready().await;
         let received = ReceiverStream::new(received);
@@ -262,6 +267,7 @@ impl Requests {
     async fn forward(
         mut self,
         input: MessageDescriptor,
+        max_elements: usize,
         messages: mpsc::Sender<DynamicMessage>,
         failure: oneshot::Sender<Status>,
     ) {
@@ -272,7 +278,7 @@ impl Requests {
                 Err(status) => break status,
             };
             let input = input.clone();
-            match convert(value.len(), move || parse(&value, &input)).await {
+            match convert(value.len(), move || parse(&value, &input, max_elements)).await {
                 Ok(message) => {
                     if messages.send(message).await.is_err() {
                         return;
@@ -576,8 +582,9 @@ mod tests {
     async fn status(method: &str, path: &str, body: &'static str) -> StatusCode {
         let request = Request::builder().method(method).uri(path).body(Body::from(body)).expect("a request");
         let calls = Arc::new(RpcMetrics::new(false, Duration::MAX).expect("the metrics"));
+        let limits = RequestLimits { max_request_bytes: 1 << 20, max_txn_ops: 128, quota_bytes: None };
         let Ok(response) =
-            router(&Routes::default(), &calls, 1 << 20, &ResponseMemory::new(None)).oneshot(request).await;
+            router(&Routes::default(), &calls, limits, &ResponseMemory::new(None)).oneshot(request).await;
         response.status()
     }
 
@@ -611,7 +618,7 @@ mod tests {
             DESCRIPTORS.get_message_by_name("etcdserverpb.LeaseKeepAliveRequest").expect("a known message");
         let requests =
             Requests { body, buffer: BytesMut::new(), end: ValueEnd::default(), max_json_bytes: 64 };
-        requests.forward(input, messages, failure).await;
+        requests.forward(input, 0, messages, failure).await;
         let mut count = 0;
         while received.recv().await.is_some() {
             count += 1;
@@ -656,7 +663,7 @@ mod tests {
         let input = descriptor("etcdserverpb.RangeRequest");
         let body =
             br#"{"key":"YQ==","rangeEnd":"AA==","limit":"5","revision":7,"sort_order":"DESCEND","nope":1}"#;
-        let message = parse(body, &input).expect("parses");
+        let message = parse(body, &input, 0).expect("parses");
         let expected =
             r#"{"key":"YQ==","range_end":"AA==","limit":"5","revision":"7","sort_order":"DESCEND"}"#;
         assert_eq!(written(&message), expected);
@@ -665,7 +672,7 @@ mod tests {
     #[test]
     fn an_empty_text_is_an_empty_message() {
         let input = descriptor("etcdserverpb.PutRequest");
-        assert_eq!(written(&parse(b" \n", &input).expect("parses")), "{}");
+        assert_eq!(written(&parse(b" \n", &input, 0).expect("parses")), "{}");
     }
 
     #[test]
@@ -673,7 +680,23 @@ mod tests {
         let input = descriptor("etcdserverpb.PutRequest");
         let duplicate = br#"{"key":"YQ==","prev_kv":true,"prevKv":true}"#;
         for body in [duplicate, &b"{"[..], b"[]", br#"{"key":"!"}"#, br#"{"lease":"x"}"#, b"\xff"] {
-            assert_eq!(parse(body, &input).expect_err("rejected").code(), tonic::Code::InvalidArgument);
+            assert_eq!(parse(body, &input, 0).expect_err("rejected").code(), tonic::Code::InvalidArgument);
+        }
+    }
+
+    #[test]
+    fn limits_the_elements_of_all_lists() {
+        for (name, body, text) in [
+            (
+                "TxnRequest",
+                r#"{"success":[{"request_txn":{"compare":[{},{}]}}]}"#,
+                "too many operations in txn request",
+            ),
+            ("MemberAddRequest", r#"{"peerURLs":["","",""]}"#, "request is too large"),
+        ] {
+            let parse = |limit| parse(body.as_bytes(), &descriptor(&format!("etcdserverpb.{name}")), limit);
+            assert!(parse(3).is_ok(), "{name}");
+            assert_eq!(parse(2).expect_err("rejected").message(), format!("etcdserver: {text}"));
         }
     }
 

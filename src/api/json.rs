@@ -1,20 +1,34 @@
 //! Protobuf's JSON format, with the options of etcd's gateway.
 
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::fmt::{self, Formatter};
 
+use model::CommandError;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Deserializer, Serializer};
 use tonic::Status;
 
-/// Parses a message. An empty text is an empty message, and unknown fields are ignored.
-pub(super) fn parse(text: &[u8], descriptor: &MessageDescriptor) -> Result<DynamicMessage, Status> {
+/// Parses a message. An empty text is an empty message, and unknown fields are ignored. All its lists together may have
+/// `max_elements`, because an element takes far more memory than its text.
+pub(super) fn parse(
+    text: &[u8],
+    descriptor: &MessageDescriptor,
+    max_elements: usize,
+) -> Result<DynamicMessage, Status> {
     if text.trim_ascii().is_empty() {
         return Ok(DynamicMessage::new(descriptor.clone()));
     }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let unique = UniqueFields(Some(descriptor.clone())).deserialize(&mut Deserializer::from_slice(text));
+    let elements = Cell::new(0);
+    let unique =
+        UniqueFields(Some(descriptor.clone()), &elements).deserialize(&mut Deserializer::from_slice(text));
+    if elements.get() > max_elements {
+        let is_txn = descriptor.name() == "TxnRequest";
+        let error = if is_txn { CommandError::TooManyOperations } else { CommandError::RequestTooLarge };
+        return Err(Status::invalid_argument(error.to_string()));
+    }
     let parsed = unique.and_then(|()| {
         let mut json = Deserializer::from_slice(text);
         DynamicMessage::deserialize_with_options(descriptor.clone(), &mut json, &options)
@@ -34,10 +48,10 @@ pub(super) fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), 
 }
 
 /// Checks that a text has no field of a message twice, which Go's library rejects. A proxy that inspects requests might see
-/// the other one. None for the value of an unknown field.
-struct UniqueFields(Option<MessageDescriptor>);
+/// the other one. None for the value of an unknown field. Also counts the elements of lists.
+struct UniqueFields<'count>(Option<MessageDescriptor>, &'count Cell<usize>);
 
-impl<'de> DeserializeSeed<'de> for UniqueFields {
+impl<'de> DeserializeSeed<'de> for UniqueFields<'_> {
     type Value = ();
 
     fn deserialize<D: serde::Deserializer<'de>>(self, value: D) -> Result<(), D::Error> {
@@ -45,7 +59,7 @@ impl<'de> DeserializeSeed<'de> for UniqueFields {
     }
 }
 
-impl<'de> Visitor<'de> for UniqueFields {
+impl<'de> Visitor<'de> for UniqueFields<'_> {
     type Value = ();
 
     fn expecting(&self, text: &mut Formatter<'_>) -> fmt::Result {
@@ -64,13 +78,15 @@ impl<'de> Visitor<'de> for UniqueFields {
                 return Err(A::Error::custom(format!("duplicate field {name:?}")));
             }
             let message = field.and_then(|field| field.kind().as_message().cloned());
-            fields.next_value_seed(Self(message))?;
+            fields.next_value_seed(Self(message, self.1))?;
         }
         Ok(())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut values: A) -> Result<(), A::Error> {
-        while values.next_element_seed(Self(self.0.clone()))?.is_some() {}
+        while values.next_element_seed(Self(self.0.clone(), self.1))?.is_some() {
+            self.1.set(self.1.get() + 1);
+        }
         Ok(())
     }
 

@@ -81,7 +81,7 @@ impl Handlers {
         let max_message_bytes = context.limits.max_message_bytes();
         let gateway = config
             .gateway
-            .then(|| gateway::router(grpc.routes(), &calls, max_message_bytes, &context.responses));
+            .then(|| gateway::router(grpc.routes(), &calls, context.limits, &context.responses));
         let responses = Arc::clone(&context.responses);
         let pages = PageState::new(context, Arc::clone(&calls));
         let http = pages::router(pages.clone()).merge(gateway.unwrap_or_default());

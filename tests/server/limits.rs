@@ -19,7 +19,7 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::transport::Channel;
 
 use crate::support::http2::{self, http2_connection};
-use crate::support::{Server, ServerCommand, TIMEOUT, grpc_channel, http_get, kv_client};
+use crate::support::{Server, ServerCommand, TIMEOUT, grpc_channel, http_get, http_request_with, kv_client};
 
 fn put(key: &str, bytes: usize) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: vec![b'x'; bytes].into(), ..PutRequest::default() }
@@ -81,6 +81,32 @@ async fn rejects_long_transactions_as_etcd_does() {
         let expected = (Code::InvalidArgument, "etcdserver: too many operations in txn request");
         assert_eq!((error.code(), error.message()), expected);
     }
+}
+
+#[tokio::test]
+async fn rejects_huge_transactions_before_they_take_memory() {
+    let (server, _directory) = Server::start(&[]);
+    let mut client = kv_client(&server).await;
+    let before = server.peak_mib();
+    let nested = |inner| vec![RequestOp { request: Some(request_op::Request::RequestTxn(inner)) }];
+    let flat = TxnRequest { success: vec![RequestOp::default(); 1_000_000], ..TxnRequest::default() };
+    // No list of it has more than one operation.
+    let tree = (0..17).fold(TxnRequest::default(), |inner, _| TxnRequest {
+        success: nested(inner.clone()),
+        failure: nested(inner),
+        ..TxnRequest::default()
+    });
+    let expected = "etcdserver: too many operations in txn request";
+    for request in [flat, tree] {
+        let error = client.txn(request).await.map(drop).unwrap_err();
+        assert_eq!((error.code(), error.message()), (Code::InvalidArgument, expected));
+    }
+    let body = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(500_000));
+    let headers = format!("host: localhost\r\ncontent-length: {}", body.len());
+    let response = http_request_with(server.address(), "POST", "/v3/kv/txn", &headers, &body);
+    assert!(response.status == 400 && response.body.contains(expected), "{response:?}");
+    let peak = server.peak_mib().saturating_sub(before);
+    assert!(peak < 60, "requests of 2 MB take {peak} MiB");
 }
 
 #[tokio::test]

@@ -6,10 +6,23 @@
 //!
 //! - `headers.rs` rejects what is not gRPC, and `status.rs` translates every error.
 //! - `kv.rs`, `watch.rs` and `lease.rs` are what kube-apiserver uses. `range_response.rs` encodes large
-//!   reads.
+//!   reads, and `txn_decoder.rs` rejects huge transactions before they are decoded.
 //! - `lock.rs` and `election.rs` are recipes on top of keys and leases.
 //! - `cluster.rs` and `maintenance.rs` serve etcdctl. `auth.rs` serves users and roles, and `health.rs` is gRPC's
 //!   own service.
+
+/// Lets a server of tonic accept gzip and messages of etcd's size. The interceptor restricts compressed responses to clients
+/// that sent compressed requests. Responses have no limit, as in etcd: a list can have any size, and the client decides what
+/// it accepts.
+macro_rules! with_options {
+    ($server:expr, $limits:expr) => {
+        $server
+            .accept_compressed(CompressionEncoding::Gzip)
+            .send_compressed(CompressionEncoding::Gzip)
+            .max_decoding_message_size($limits.max_message_bytes())
+            .max_encoding_message_size(usize::MAX)
+    };
+}
 
 mod auth;
 mod cluster;
@@ -22,6 +35,7 @@ mod lock;
 mod maintenance;
 mod range_response;
 mod status;
+mod txn_decoder;
 mod watch;
 
 use std::convert::Infallible;
@@ -55,6 +69,7 @@ use super::context::{Context, requires_leader};
 use crate::transport::offload_current_request;
 use headers::Rejection;
 use range_response::{AttachedBody, EncodedBody};
+use txn_decoder::KvRouter;
 
 /// The metadata with the version of the client's library.
 const CLIENT_API_VERSION: &str = "client-api-version";
@@ -65,17 +80,11 @@ const MISSING_MESSAGE: &str = "Missing request message.";
 /// The compressions that a client accepts.
 const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
-/// A service of type `$service` in tonic's generated `$server`, which accepts gzip and messages of etcd's
-/// size. The interceptor restricts compressed responses to clients that sent compressed requests. Responses
-/// have no limit, as in etcd: a list can have any size, and the client decides what it accepts.
+/// A service of type `$service` in tonic's generated `$server`.
 macro_rules! serve {
     ($server:ident, $service:path, $context:expr) => {{
         use $service as Service;
-        $server::new(Service { context: Arc::clone($context) })
-            .accept_compressed(CompressionEncoding::Gzip)
-            .send_compressed(CompressionEncoding::Gzip)
-            .max_decoding_message_size($context.limits.max_message_bytes())
-            .max_encoding_message_size(usize::MAX)
+        with_options!($server::new(Service { context: Arc::clone($context) }), $context.limits)
     }};
 }
 
@@ -84,7 +93,7 @@ macro_rules! serve {
 pub(super) struct Services {
     // The router takes as long to find a service as a small read takes to execute. The busiest services are
     // therefore called directly.
-    kv: Interceptor<KvServer<kv::KvService>>,
+    kv: Interceptor<KvRouter>,
     watch: Interceptor<WatchServer<watch::WatchService>>,
     lease: Interceptor<LeaseServer<lease::LeaseService>>,
     /// All services.
@@ -101,7 +110,8 @@ impl Services {
         let store = context.store.clone();
         // The view of this member, which notices a lost leader after an election timeout.
         let interceptor = InterceptorLayer::new(Arc::new(move || store.leader_id().is_some()));
-        let kv = serve!(KvServer, kv::KvService, context);
+        let kv =
+            KvRouter { generated: serve!(KvServer, kv::KvService, context), context: Arc::clone(context) };
         let watch = serve!(WatchServer, watch::WatchService, context);
         let lease = serve!(LeaseServer, lease::LeaseService, context);
         let routes = Routes::new(kv.clone())
