@@ -6,13 +6,15 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest,
-    WatchCreateRequest, WatchRequest, request_op, watch_request,
+    Compare, MemberListRequest, MemberUpdateRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
+    StatusRequest, TxnRequest, WatchCreateRequest, WatchRequest, request_op, watch_request,
 };
+use proto::v3electionpb::LeaderRequest;
 use tokio::task::JoinSet;
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -224,6 +226,38 @@ async fn unread_watches_have_the_same_limit_and_lose_their_connection() {
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "the server closes the connection");
     }
     client.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_leaders_and_members_have_the_same_limit() {
+    let calls = |path: &'static str| async move {
+        let (server, _directory) = Server::start(&["--quota-backend-bytes", "100000000"]);
+        kv_client(&server).await.put(put("e/1", 1_000_000)).await.unwrap();
+        let mut cluster = ClusterClient::new(grpc_channel(server.address()).await);
+        let id = cluster.member_list(MemberListRequest::default()).await.unwrap().into_inner().members[0].id;
+        let peer_ur_ls = vec![format!("http://{}:1", "h".repeat(200_000))];
+        cluster.member_update(MemberUpdateRequest { id, peer_ur_ls }).await.unwrap();
+        let name = if path.ends_with("MemberList") { "" } else { "e" };
+        let mut unread = http2_connection(&server);
+        unread.write_all(&http2::NO_WINDOW).unwrap();
+        for number in 0..400 {
+            unread
+                .write_all(&http2::call(2 * number + 1, path, &LeaderRequest { name: name.into() }))
+                .unwrap();
+        }
+        let sent = Instant::now();
+        while metric(&server, "taffrail_responses_rejected_total") == 0 {
+            assert!(sent.elapsed() < TIMEOUT, "no call of {path} is rejected");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let peak = server.peak_mib();
+        assert!(peak < 300, "400 calls of {path} take {peak} MiB");
+    };
+    tokio::join!(
+        calls("/v3electionpb.Election/Leader"),
+        calls("/v3electionpb.Election/Observe"),
+        calls("/etcdserverpb.Cluster/MemberList"),
+    );
 }
 
 #[tokio::test]

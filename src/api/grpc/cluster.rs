@@ -13,6 +13,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::cluster_server::Cluster;
 use tonic::{Request, Response, Status};
 
+use super::range_response::respond;
 use super::status;
 use crate::api::context::Context;
 use crate::client::UNREACHABLE;
@@ -122,7 +123,8 @@ impl Cluster for ClusterService {
         self.context.require(&request, Access::Any).await?;
         let members = self.members(request.into_inner().linearizable).await?;
         let header = self.context.header_without_revision();
-        let mut response = Response::new(pb::MemberListResponse { header, members });
+        let mut response =
+            respond(&self.context.responses, pb::MemberListResponse { header, members }).await?;
         for peer in self.context.peers().iter().filter(|peer| !peer.is_connected) {
             response.metadata_mut().append(UNREACHABLE, peer.id.into());
         }

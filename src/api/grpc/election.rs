@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use actors::{CancelReason, WatchCreate, WatchEvent, WatchResponse, WatchResponses};
 use bytes::Bytes;
+use futures_util::stream;
 use model::{Caller, Event, KeyRange, KeyValue, LeaseId, Operation, Put, Revision, Txn, Value};
+use prost::Message as _;
 use proto::v3electionpb as pb;
 use proto::v3electionpb::election_server::Election;
 use tonic::{Request, Response, Status};
@@ -20,10 +22,13 @@ use super::lock::{
     LeaveOnDrop, created_at, first, join, leave, queue, read, session_lease, submit, wait_until_first, watch,
     watch_from,
 };
+use super::range_response::{EncodedBody, EncodedMessage, append_message, respond};
 use super::status;
+use super::watch::admit;
 use crate::api::authentication::Credentials;
 use crate::api::context::Context;
 use crate::etcd_messages;
+use crate::response_memory::SendProgress;
 use crate::streaming::{ResponseStream, Shutdown, StreamingCall, on_shutdown};
 
 /// Elections.
@@ -82,7 +87,8 @@ impl Election for ElectionService {
         let reply = read(&self.context, &credentials, query).await?;
         let leader = reply.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
         let header = self.context.header(reply.revision);
-        Ok(Response::new(pb::LeaderResponse { header, kv: Some(etcd_messages::key_value(leader)) }))
+        let kv = Some(etcd_messages::key_value(leader));
+        respond(&self.context.responses, pb::LeaderResponse { header, kv }).await
     }
 
     type ObserveStream = ResponseStream<pb::LeaderResponse>;
@@ -94,12 +100,14 @@ impl Election for ElectionService {
         let call = ObserveCall {
             context: Arc::clone(&self.context),
             credentials: credentials(&request),
+            progress: request.extensions().get().cloned(),
             queue: queue(&request.into_inner().name),
             watching: Watching::Nothing,
             responses: VecDeque::new(),
             shutdown: on_shutdown(&self.context.shutdown),
         };
-        Ok(Response::new(call.into_stream()))
+        Ok(EncodedBody::streaming(&self.context.responses, call.into_stream())
+            .into_response(Box::pin(stream::empty())))
     }
 
     async fn resign(
@@ -144,6 +152,8 @@ fn required(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
 struct ObserveCall {
     context: Arc<Context>,
     credentials: Credentials,
+    /// None for a call of the gateway.
+    progress: Option<Arc<SendProgress>>,
     /// The keys of all candidates.
     queue: KeyRange,
     /// What the observer waits for.
@@ -164,21 +174,28 @@ enum Watching {
 }
 
 impl StreamingCall for ObserveCall {
-    type Response = pb::LeaderResponse;
+    /// tonic's encoder would keep a buffer for the largest response as long as the stream exists.
+    type Response = EncodedMessage;
 
-    async fn next(&mut self) -> Option<Result<Self::Response, Status>> {
-        loop {
-            if let Some(response) = self.responses.pop_front() {
-                return Some(Ok(response));
-            }
-            if let Err(error) = self.advance().await {
-                return Some(Err(error));
-            }
-        }
+    async fn next(&mut self) -> Option<Result<EncodedMessage, Status>> {
+        Some(self.next_message().await)
     }
 }
 
 impl ObserveCall {
+    /// Encodes the next response. As that of a watch, it waits while clients have not read too many others.
+    async fn next_message(&mut self) -> Result<EncodedMessage, Status> {
+        loop {
+            if let Some(response) = self.responses.pop_front() {
+                let (mut message, length) = (Vec::new(), response.encoded_len());
+                admit(&self.context, self.progress.as_deref(), length).await?;
+                append_message(&mut message, &response, length)?;
+                return Ok(vec![message.into()]);
+            }
+            self.advance().await?;
+        }
+    }
+
     /// Reads the leader, or waits for the next response to the watch.
     async fn advance(&mut self) -> Result<(), Status> {
         let (Watching::Queue(responses) | Watching::Leader(responses)) = &mut self.watching else {

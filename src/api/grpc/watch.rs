@@ -137,6 +137,25 @@ async fn next_request(
     received.message().await
 }
 
+/// Waits until a response of this length fits into the memory for unread ones, or until this client has read all of its own:
+/// other clients must not stop its watches.
+///
+/// The error has the code after which etcd's clients resume their watches on a new stream.
+pub(super) async fn admit(
+    context: &Context,
+    progress: Option<&SendProgress>,
+    length: usize,
+) -> Result<(), Status> {
+    let drained = OptionFuture::from(progress.map(SendProgress::drained));
+    tokio::select! {
+        biased;
+        admitted = context.responses.admit(length) => {
+            admitted.map_err(|error| Status::unavailable(status::status(error).message()))
+        }
+        Some(()) = drained => Ok(()),
+    }
+}
+
 impl WatchStream {
     /// Encodes the next response, and the small ones that are ready after it.
     async fn next_frame(&mut self) -> Result<Bytes, Status> {
@@ -145,7 +164,7 @@ impl WatchStream {
         let may_add = !self.is_compressed && self.fragments.is_empty();
         let response = self.next_response().await?;
         let (mut frame, length) = (Vec::new(), response.encoded_len());
-        self.admit(length).await?;
+        admit(&self.context, self.progress.as_deref(), length).await?;
         append_message(&mut frame, &response, length)?;
         while may_add
             && self.fragments.is_empty()
@@ -160,21 +179,6 @@ impl WatchStream {
             }
         }
         Ok(frame.into())
-    }
-
-    /// Waits until a response of this length fits into the memory for unread ones, or until this client has read all of its own:
-    /// other clients must not stop its watches.
-    ///
-    /// The error has the code after which etcd's clients resume their watches on a new stream.
-    async fn admit(&mut self, length: usize) -> Result<(), Status> {
-        let drained = OptionFuture::from(self.progress.as_deref().map(SendProgress::drained));
-        tokio::select! {
-            biased;
-            admitted = self.context.responses.admit(length) => {
-                admitted.map_err(|error| Status::unavailable(status::status(error).message()))
-            }
-            Some(()) = drained => Ok(()),
-        }
     }
 
     /// Forwards requests until there is a response.
@@ -198,7 +202,7 @@ impl WatchStream {
                         if let WatchRequest::Create(create) = &request
                             && (Revision::INITIAL..=self.context.store.revision()).contains(&create.start_revision)
                         {
-                            self.admit(usize::MAX).await?;
+                            admit(&self.context, self.progress.as_deref(), usize::MAX).await?;
                         }
                         self.requests.send(request);
                     }
