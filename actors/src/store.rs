@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use journal::{Identity, IoStats, ReadError, Size, Snapshot};
 use model::{
-    Access, AlarmMember, Auth, AuthInfo, Caller, Command, CompactionHash, Event, HashKv, KeyValue, LeaseId,
-    Limits, PairSink, RangeQuery, Revision, State, Txn, Value, validate,
+    Access, AlarmMember, Auth, AuthInfo, Caller, Command, CompactionHash, Event, HashKv, KeyRange, KeyValue,
+    LeaseId, Limits, PairSink, RangeQuery, Revision, State, Txn, Value, validate,
 };
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -157,6 +157,12 @@ impl Store {
     /// The revision is compacted or in the future, the key is empty, or the log cannot be read.
     pub async fn range(&self, query: RangeQuery) -> Result<model::RangeReply, RequestError> {
         read_range(&self.shared, query).await
+    }
+
+    /// An upper bound for the keys that a read of a range visits.
+    #[must_use]
+    pub fn estimate_keys(&self, range: &KeyRange) -> usize {
+        self.shared.read(|state| state.index().estimate_keys(range))
     }
 
     /// Writes the pairs of a range to a sink, and returns it with the rest of the reply. `new_sink` is called again

@@ -259,7 +259,8 @@ impl Index {
     }
 
     /// An upper bound for the keys of a range, including deleted ones.
-    pub(crate) fn estimate_keys(&self, range: &KeyRange) -> usize {
+    #[must_use]
+    pub fn estimate_keys(&self, range: &KeyRange) -> usize {
         if matches!(range, KeyRange::Single(_)) {
             return 1;
         }

@@ -271,6 +271,16 @@ impl Scan {
         self.query.sort_target == SortTarget::Value
     }
 
+    /// Drops pairs that the limit will exclude. Between steps, this keeps a filtered or sorted range from collecting all its
+    /// pairs, and from sorting them at once. The sort is stable, so the result stays the same.
+    pub fn drop_excess(&mut self) {
+        let limit = usize::try_from(self.query.limit).unwrap_or_default();
+        if limit > 0 && self.sink.len() / 2 > limit && !self.sorts_by_value() {
+            sort(&mut self.sink, &self.query);
+            self.sink.truncate(limit);
+        }
+    }
+
     /// Sorts the pairs and applies the limit.
     #[must_use]
     pub fn finish(mut self) -> RangeReply {
@@ -372,6 +382,29 @@ mod tests {
             }));
         }
         state
+    }
+
+    #[test]
+    fn dropping_excess_pairs_changes_no_result() {
+        let state = state(100, 1);
+        let all = RangeQuery {
+            limit: 3,
+            min_mod_revision: Revision(9),
+            ..RangeQuery::new(KeyRange::From("0".into()))
+        };
+        for sort_target in [SortTarget::Key, SortTarget::Version, SortTarget::CreateRevision] {
+            for sort_order in [SortOrder::None, SortOrder::Ascending, SortOrder::Descending] {
+                let query = RangeQuery { sort_target, sort_order, ..all.clone() };
+                let [mut whole, mut steps] =
+                    [(); 2].map(|()| Scan::begin(query.clone(), &state).expect("readable"));
+                whole.complete(&state);
+                while steps.step(&state, 5).expect("readable") == ScanStep::More {
+                    steps.drop_excess();
+                    assert!(steps.sink().len() <= 7, "{query:?}");
+                }
+                assert_eq!(steps.finish(), whole.finish(), "{query:?}");
+            }
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use proto::etcdserverpb::{
     StatusRequest, TxnRequest, WatchCreateRequest, WatchRequest, request_op, watch_request,
 };
 use proto::v3electionpb::LeaderRequest;
+use proto::v3electionpb::election_client::ElectionClient;
 use tokio::task::JoinSet;
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -416,6 +417,42 @@ async fn long_responses_do_not_delay_puts() {
         println!("{puts} puts during {name}");
         assert!(puts > 4, "{name} delays other requests: only {puts} puts came before it");
     }
+}
+
+/// How often the threads for long requests have gone to sleep. Waits until they all do, and until that is more than `before`.
+async fn sleeps_of_long_requests(server: &Server, before: u64) -> u64 {
+    let started = Instant::now();
+    loop {
+        let threads = fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap();
+        let statuses =
+            threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("status")).ok());
+        let pool: Vec<_> = statuses.filter(|status| status.starts_with("Name:\tserve-long")).collect();
+        let lines = pool.iter().flat_map(|status| status.lines());
+        let sleeps = lines.filter_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+        let sleeps = sleeps.map(|sleeps| sleeps.trim().parse::<u64>().unwrap()).sum();
+        if sleeps > before && pool.iter().all(|status| status.contains("State:\tS")) {
+            return sleeps;
+        }
+        assert!(started.elapsed() < TIMEOUT, "the request has stayed on the serving thread");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+async fn reads_that_visit_many_keys_for_one_leave_the_serving_thread() {
+    let (server, _directory) = Server::start(&["--max-txn-ops", "5000"]);
+    let mut client = kv_client(&server).await;
+    client.txn(transaction_of(5000)).await.unwrap();
+    let before = sleeps_of_long_requests(&server, 0).await;
+    let all = RangeRequest { key: "k/".into(), range_end: "k0".into(), ..RangeRequest::default() };
+    let found =
+        client.range(RangeRequest { limit: 1, min_mod_revision: 1, ..all }).await.unwrap().into_inner();
+    assert_eq!((found.kvs.len(), found.count, found.more), (1, 5000, true));
+    let between = sleeps_of_long_requests(&server, before).await;
+    let mut election = ElectionClient::new(grpc_channel(server.address()).await);
+    let leader = election.leader(LeaderRequest { name: "k".into() }).await.unwrap().into_inner();
+    assert_eq!(leader.kv.unwrap().key, "k/0");
+    sleeps_of_long_requests(&server, between).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,7 +57,11 @@ pub(crate) async fn read_complete_range<F: PairSink>(
 /// Reads a range whose values may be missing. Returns none if a compaction purged rows during the read.
 async fn scan_range(shared: &SharedState, query: &RangeQuery) -> Result<Option<RangeReply>, RequestError> {
     let begin = |state: &State| Scan::begin(query.clone(), state);
-    let mut scan = match scan(shared, begin, |_| true).await {
+    let between_steps = |scan: &mut Scan| {
+        scan.drop_excess();
+        true
+    };
+    let mut scan = match scan(shared, begin, between_steps).await {
         Err(RequestError::Rejected(CommandError::Compacted)) if query.revision.0 <= 0 => return Ok(None),
         other => other?,
     };
@@ -90,11 +94,11 @@ async fn load_into<F: PairSink>(
     Ok(Some((sink, reply)))
 }
 
-/// Runs a scan step by step, until its end or until its sink does not need more.
+/// Runs a scan step by step, until its end or until `needs_more` returns false between two steps.
 async fn scan<F: PairSink>(
     shared: &SharedState,
     begin: impl FnOnce(&State) -> Result<Scan<F>, CommandError>,
-    needs_more: impl Fn(&F) -> bool,
+    needs_more: impl Fn(&mut Scan<F>) -> bool,
 ) -> Result<Scan<F>, RequestError> {
     let (mut scan, mut step) = shared.read(|state| {
         let mut scan = begin(state)?;
@@ -102,7 +106,7 @@ async fn scan<F: PairSink>(
         Ok::<_, CommandError>((scan, step))
     })?;
     let mut steps = 1;
-    while step == ScanStep::More && needs_more(scan.sink()) {
+    while step == ScanStep::More && needs_more(&mut scan) {
         if steps % STEPS_PER_TURN == 0 {
             tokio::task::yield_now().await;
         }
@@ -131,7 +135,7 @@ pub(crate) async fn read_range_into<F: PairSink>(
     let resident = ResidentPairs { sink, shared, is_complete: true };
     let begin = |state: &State| Scan::with_sink(query.clone(), state, resident);
     let scan =
-        scan(shared, begin, |resident| resident.is_complete && resident.sink.needs_more()).await.ok()?;
+        scan(shared, begin, |scan| scan.sink().is_complete && scan.sink().sink.needs_more()).await.ok()?;
     let (resident, rest) = scan.finish_with_sink();
     if !resident.is_complete {
         return None;

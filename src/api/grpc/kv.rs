@@ -363,9 +363,11 @@ fn returns_long_range(txn: &Txn) -> bool {
 }
 
 /// Whether a read could visit more than so many pairs. It must be fast itself, so it does not look at keys: a range without a
-/// limit may, even if it is empty.
+/// limit may, even if it is empty. With an order or a filter, the limit applies only after all pairs were visited.
 fn may_exceed(query: &RangeQuery, pairs: i64) -> bool {
-    let limited = (1..=pairs).contains(&query.limit) && query.sort_order == SortOrder::None;
+    let limited = (1..=pairs).contains(&query.limit)
+        && query.sort_order == SortOrder::None
+        && !query.has_revision_filter();
     !(limited || query.count_only || matches!(query.range, KeyRange::Single(_)))
 }
 

@@ -11,7 +11,9 @@
 use std::mem;
 use std::sync::Arc;
 
-use actors::{CancelReason, Store, WatchCreate, WatchRequest, WatchResponse, WatchResponses};
+use actors::{
+    CancelReason, INLINE_KEYS_MAX, Store, WatchCreate, WatchRequest, WatchResponse, WatchResponses,
+};
 use bytes::{BufMut, Bytes, BytesMut};
 use model::{
     Access, Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, KeyValue, LeaseId,
@@ -29,6 +31,7 @@ use super::status;
 use crate::api::authentication::Credentials;
 use crate::api::context::Context;
 use crate::etcd_messages::value_bytes;
+use crate::transport::offload_current_request;
 
 /// The TTL of a lease that the server grants for a client without one, seconds. It is the default of the
 /// client library. Nothing renews it, so a client without a lease of its own loses the lock after this time.
@@ -227,6 +230,10 @@ pub(super) async fn read(
     query: RangeQuery,
 ) -> Result<RangeReply, Status> {
     let store = &context.store;
+    // The order of a queue is not that of its keys, so the read visits them all.
+    if store.estimate_keys(&query.range) > INLINE_KEYS_MAX {
+        offload_current_request().await;
+    }
     store.linearize().await.map_err(status::through_client)?;
     let caller = context.authenticate(credentials).await?;
     store.authorize(&caller, Access::Read(&query.range)).map_err(status::through_client)?;
