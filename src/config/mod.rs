@@ -485,22 +485,29 @@ fn tls(
     listen: &ListenConfig,
     warnings: &mut Vec<String>,
 ) -> Result<Option<TlsConfig>, ConfigError> {
-    if flags.trusted_ca_file.is_none() {
-        let restrictions = [
-            ("--client-cert-auth", flags.client_cert_auth),
-            ("--client-cert-allowed-hostname", !flags.client_cert_allowed_hostname.is_empty()),
-            ("--client-crl-file", flags.client_crl_file.is_some()),
-        ];
-        if let Some((flag, _)) = restrictions.iter().find(|(_, is_set)| *is_set) {
+    let restrictions = [
+        ("--client-cert-auth", flags.client_cert_auth),
+        ("--client-cert-allowed-hostname", !flags.client_cert_allowed_hostname.is_empty()),
+        ("--client-crl-file", flags.client_crl_file.is_some()),
+        ("--trusted-ca-file", flags.trusted_ca_file.is_some()),
+    ];
+    let has_tls = listen.client.iter().chain(&listen.http).chain(&listen.metrics).any(|url| url.secure);
+    if let Some((flag, _)) = restrictions.iter().find(|(_, is_set)| *is_set) {
+        if flags.trusted_ca_file.is_none() {
             return Err(ConfigError::invalid(format!("{flag} needs --trusted-ca-file")));
         }
-    }
-    if !listen.client.iter().chain(&listen.http).chain(&listen.metrics).any(|url| url.secure) {
-        if flags.client_cert_auth {
-            return Err(ConfigError::invalid("--client-cert-auth needs https or unixs URLs to listen on"));
+        if !has_tls {
+            return Err(ConfigError::invalid(format!("{flag} needs https or unixs URLs to listen on")));
         }
-        if flags.cert_file.is_some() {
-            warnings.push("--cert-file has no effect: no URL to listen on is https or unixs".to_owned());
+        // URLs of both kinds are a choice, for example http on loopback.
+        for url in listen.client.iter().chain(&listen.http).filter(|url| !url.secure) {
+            warnings.push(format!("{flag} has no effect on {url}: its clients need no certificate"));
+        }
+    }
+    if !has_tls {
+        if flags.cert_file.is_some() || flags.auto_tls {
+            let flag = if flags.auto_tls { "--auto-tls" } else { "--cert-file" };
+            warnings.push(format!("{flag} has no effect: no URL to listen on is https or unixs"));
         }
         return Ok(None);
     }
@@ -696,6 +703,9 @@ mod tests {
             (&["--client-cert-auth"], "--trusted-ca-file"),
             (&["--client-cert-auth", "--trusted-ca-file=ca"], "https"),
             (&["--client-cert-allowed-hostname=a"], "--trusted-ca-file"),
+            (&["--trusted-ca-file=ca"], "--trusted-ca-file needs https"),
+            (&["--trusted-ca-file=ca", "--client-crl-file=list"], "--client-crl-file needs https"),
+            (&["--trusted-ca-file=ca", "--client-cert-allowed-hostname=a"], "allowed-hostname needs https"),
             // Flags without effect.
             (&["--snapshot-count=abc"], "--snapshot-count"),
             (&["--max-wals", "-1"], "--max-wals"),
@@ -744,6 +754,13 @@ mod tests {
         );
         let tls = config.tls.unwrap();
         assert_eq!((tls.client_ca, tls.versions.len()), (Some(PathBuf::from("ca")), 1));
+    }
+
+    #[test]
+    fn warns_about_urls_that_need_no_client_certificate() {
+        let urls = "--listen-metrics-urls=https://127.0.0.1:1";
+        let config = config(&[urls, "--auto-tls", "--trusted-ca-file=ca"], &[]);
+        assert!(config.warnings[0].starts_with("--trusted-ca-file has no effect on http://127.0.0.1:2379"));
     }
 
     /// As installed, and with the lines for clients on other machines.

@@ -347,6 +347,10 @@ fn set_from_yaml(found: &mut Arguments, command: &Command, (name, value): (&Yaml
     let name = stable_name(command, name);
     match yaml_value(command, name, value)? {
         Some(value) if is_flag(command, name) => found.set(name, &value),
+        // etcd has no flag for it, but enforces it.
+        Some(value) if name == "allowed-cn" && !value.is_empty() => {
+            bail!("allowed-cn is not supported for clients: use allowed-hostname")
+        }
         Some(_) => found.unknown.push(name.to_owned()),
         None => {}
     }
@@ -428,6 +432,14 @@ mod tests {
         ];
         assert_eq!(found.arguments, expected);
         assert_eq!(found.unknown, ["bogus"]);
+    }
+
+    #[test]
+    fn rejects_common_names_for_clients_unless_there_are_none() {
+        let read = |names| {
+            from_yaml(&flags::command(), &format!("client-transport-security:\n  allowed-cn: {names}"))
+        };
+        assert!(read("[a]").is_err() && read("[]").is_ok() && read("").is_ok());
     }
 
     #[test]
