@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex};
 use actors::{Pipeline, PipelineConfig, RequestError, Store, Threads, serve_on};
 use bytes::Bytes;
 use journal::{AppendError, Journal, MemoryJournal};
-use model::{Command, DeleteRange, Effect, KeyRange, LeaseId, Operation, Put, RangeQuery, Revision, Txn};
+use model::{
+    Command, DeleteRange, Effect, KeyRange, LeaseGrant, LeaseId, Operation, Put, RangeQuery, Revision, Txn,
+};
 
 /// The most writes until one is committed inline. On a busy machine commits are slow.
 const WRITES_MAX: usize = 20_000;
@@ -96,13 +98,28 @@ fn commits_lone_writes_inline() {
     .expect("threads");
 }
 
-/// The test runs on the thread of the actors, so it can see a decision or an application in progress only if another thread
-/// does it. The operating system may not run it at that moment, so it tries again.
+/// The lease of the keys that a large command deletes.
+const LEASE: LeaseId = LeaseId(1);
+
 #[test]
 fn reads_continue_while_a_large_delete_is_decided_and_applied() {
+    reads_continue_during(&Command::DeleteRange(DeleteRange {
+        range: KeyRange::From("0".into()),
+        prev_kv: false,
+    }));
+}
+
+#[test]
+fn reads_continue_while_a_large_lease_is_revoked() {
+    reads_continue_during(&Command::LeaseRevoke(LEASE));
+}
+
+/// The test runs on the thread of the actors, so it can see a decision or an application in progress only if another thread
+/// does it. The operating system may not run it at that moment, so it tries again.
+fn reads_continue_during(delete: &Command) {
     const KEYS: usize = 20_000;
     serve_on(1, |place| async {
-        let (pipeline, store, _) = start(&MemoryJournal::new(), place);
+        let (pipeline, store, names) = start(&MemoryJournal::new(), place);
         let range = KeyRange::From("0".into());
         let taken = || {
             let mut mailboxes = store.report().mailboxes.into_iter();
@@ -114,18 +131,25 @@ fn reads_continue_while_a_large_delete_is_decided_and_applied() {
                 deletes < 20,
                 "during the decision: {saw_decision}, during the application: {saw_application}"
             );
+            if store.leases().await.expect("a list").is_empty() {
+                let grant =
+                    LeaseGrant { id: LEASE, chosen: LEASE, ttl: 3600, now_ms: store.lease_clock_ms() };
+                store.submit(Command::LeaseGrant(grant)).await.expect("stored");
+            }
             for first in (0..KEYS).step_by(100) {
-                let put = |key: usize| Operation::Put(Put { key: key.to_string().into(), ..Put::default() });
+                let put = |key: usize| {
+                    Operation::Put(Put { key: key.to_string().into(), lease: LEASE, ..Put::default() })
+                };
                 let txn = Txn { success: (first..first + 100).map(put).collect(), ..Txn::default() };
                 store.submit(Command::Txn(txn)).await.expect("stored");
             }
             let (revision, taken_before) = (store.revision(), taken());
-            let delete =
-                store.submit(Command::DeleteRange(DeleteRange { range: range.clone(), prev_kv: false }));
+            let counted = store.report().applier.deletes;
+            let delete = store.submit(delete.clone());
             let read = async {
                 while store.revision() == revision {
                     let applier = store.report().applier;
-                    saw_decision |= taken() > taken_before && applier.deletes == deletes;
+                    saw_decision |= taken() > taken_before && applier.deletes == counted;
                     saw_application |= (1..KEYS).contains(&applier.keys);
                     let count = RangeQuery { count_only: true, ..RangeQuery::new(range.clone()) };
                     let found = store.range(count).await.expect("a count");
@@ -134,6 +158,7 @@ fn reads_continue_while_a_large_delete_is_decided_and_applied() {
                 }
             };
             tokio::join!(delete, read).0.expect("stored");
+            assert_eq!(names.lock().expect("no panic").last().expect("a write"), "log-writer");
             deletes += 1;
         }
         stop(pipeline).await;

@@ -180,6 +180,13 @@ async fn a_rolled_back_disk_costs_the_vote() {
     assert_ne!(cluster.id(rolled_back).await, id);
     assert_eq!(cluster.metric(rolled_back, "taffrail_disk_rolled_back").await.as_deref(), Ok("1"));
     equal_hashes(&cluster, &[0, 1, 2], newest).await;
+    // The metric stays, but with its data and its new vote the member is ready again.
+    eventually(|| async {
+        let request = "GET /readyz?verbose HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
+        let page = cluster.http(rolled_back, request).await.map_err(|error| error.to_string())?;
+        (page.starts_with("HTTP/1.1 200") && page.contains("[+]non_learner ok")).then_some(()).ok_or(page)
+    })
+    .await;
 }
 
 /// Two of three members have lost the newest writes and work without the third, which still has them. Raft would delete them

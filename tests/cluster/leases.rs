@@ -53,7 +53,8 @@ async fn a_lease_survives_leader_changes_while_kept_alive() {
     assert!(granted.elapsed() >= Duration::from_secs(6), "the lease expired early");
 }
 
-/// Both have more keys than the actors handle on their own threads. The election timeout is long enough for a slow machine.
+/// Both have more keys than the actors handle on their own threads. The election timeout is long enough for a slow machine,
+/// so this does not show which thread deletes them: `actors/tests/threads.rs` does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_delete_and_a_large_lease_keep_the_term() {
     const KEYS: i64 = 5000;
