@@ -25,12 +25,16 @@ use http_body::{Body as HttpBody, Frame};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
+use crate::transport::offload_current_request;
+
 /// The length of the prefix of a gRPC message: a flag for compression and four bytes for the length.
 const PREFIX_BYTES: usize = 5;
 /// Messages of up to this length pass at once. Every request has a buffer of about this size.
 const SMALL_MESSAGE: usize = 4 << 10;
 /// A larger message passes when one byte of so many has arrived.
 const RESERVED_PER_BYTE: usize = 8;
+/// A longer single request is decoded on another thread: if it consists of tiny fields, each MB takes 20 ms or more.
+const INLINE_MESSAGE: usize = 256 << 10;
 
 /// The same for a message that is decompressed, in calls that may wait forever.
 const INFLATED_PER_BYTE: usize = 8;
@@ -50,7 +54,7 @@ enum Messages {
     Single,
     /// The end of the single one, which passes when the body ends. As in grpc-go, further messages have no effect.
     Arrived(Bytes),
-    /// The same after the end of the body, until the call has its permit.
+    /// The same after the end of the body, until the call has its permit and its thread.
     Waiting(BoxFuture<'static, Bytes>),
     /// None.
     Ended,
@@ -67,6 +71,8 @@ pub(crate) struct RequestBody<B> {
     remaining: usize,
     /// The beginning of a message that is held back.
     held: BytesMut,
+    /// The length of the last message whose beginning has passed.
+    length: usize,
     messages: Messages,
     /// For a single request that may be compressed, in a call that is not long.
     permit: Option<InflatedPermit>,
@@ -75,7 +81,16 @@ pub(crate) struct RequestBody<B> {
 impl<B> RequestBody<B> {
     pub(crate) fn new(body: B, max_message_bytes: usize) -> Self {
         let (held, messages) = (BytesMut::new(), Messages::Stream);
-        Self { body, max_message_bytes, is_long: false, remaining: 0, held, messages, permit: None }
+        Self {
+            body,
+            max_message_bytes,
+            is_long: false,
+            remaining: 0,
+            held,
+            length: 0,
+            messages,
+            permit: None,
+        }
     }
 
     /// The body of a call that may wait forever.
@@ -127,7 +142,7 @@ impl<B> RequestBody<B> {
             if data[passed] != 1 {
                 self.permit = None;
             }
-            self.remaining = length;
+            (self.remaining, self.length) = (length, length);
         }
     }
 
@@ -150,15 +165,19 @@ impl<B> RequestBody<B> {
         Ok(may_pass.then_some(PREFIX_BYTES + length))
     }
 
-    /// Passes the end of a single message at the end of the body, unless it must wait for a permit.
+    /// Passes the end of a single message at the end of the body, unless it must wait for a permit or move.
     fn release(&mut self, message: Bytes) -> Option<Bytes> {
         let grows = || message.get(PREFIX_BYTES..).is_some_and(|content| check_inflated(content).is_err());
-        let Some(permit) = self.permit.take().filter(|_| grows()) else {
+        let permit = self.permit.take().filter(|_| grows());
+        if permit.is_none() && self.length <= INLINE_MESSAGE {
             self.messages = Messages::Ended;
             return Some(message);
-        };
+        }
         self.messages = Messages::Waiting(Box::pin(async move {
-            let _never_closed = INFLATED_CALLS.acquire().await.map(|acquired| permit.set(acquired));
+            offload_current_request().await;
+            if let Some(permit) = permit {
+                let _never_closed = INFLATED_CALLS.acquire().await.map(|acquired| permit.set(acquired));
+            }
             message
         }));
         None

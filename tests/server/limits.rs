@@ -455,6 +455,17 @@ async fn reads_that_visit_many_keys_for_one_leave_the_serving_thread() {
     sleeps_of_long_requests(&server, between).await;
 }
 
+#[tokio::test]
+async fn long_requests_are_not_decoded_on_the_serving_thread() {
+    let (server, _directory) = Server::start(&[]);
+    let before = sleeps_of_long_requests(&server, 0).await;
+    let request = MemberUpdateRequest { id: 0, peer_ur_ls: vec![String::new(); 200_000] };
+    let error =
+        ClusterClient::new(grpc_channel(server.address()).await).member_update(request).await.unwrap_err();
+    assert_eq!(error.code(), Code::NotFound);
+    sleeps_of_long_requests(&server, before).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_snapshots_do_not_stop_the_server() {
     let (server, _directory) = Server::start(&[]);
