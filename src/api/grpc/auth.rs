@@ -14,6 +14,7 @@ use proto::etcdserverpb::ResponseHeader;
 use proto::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
+use super::range_response::respond;
 use super::status;
 use crate::api::authentication::{AuthenticationError, Credentials};
 use crate::api::context::Context;
@@ -195,7 +196,8 @@ impl Auth for AuthService {
         let auth = self.read(&request, Access::User(name)).await?;
         let user = auth.users.get(name).ok_or_else(|| status::rejected(CommandError::UserNotFound))?;
         let roles = user.roles.iter().cloned().collect();
-        Ok(Response::new(pb::AuthUserGetResponse { header: self.context.header_now(), roles }))
+        respond(&self.context.responses, pb::AuthUserGetResponse { header: self.context.header_now(), roles })
+            .await
     }
 
     async fn user_list(
@@ -203,7 +205,11 @@ impl Auth for AuthService {
         request: Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
         let users = self.read(&request, Access::Admin).await?.users.keys().cloned().collect();
-        Ok(Response::new(pb::AuthUserListResponse { header: self.context.header_now(), users }))
+        respond(
+            &self.context.responses,
+            pb::AuthUserListResponse { header: self.context.header_now(), users },
+        )
+        .await
     }
 
     async fn user_delete(
@@ -271,7 +277,8 @@ impl Auth for AuthService {
         let permissions = self.read(&request, Access::Role(role)).await?.permissions(role);
         let permissions = permissions.ok_or_else(|| status::rejected(CommandError::RoleNotFound))?;
         let perm = permissions.into_iter().map(permission_message).collect();
-        Ok(Response::new(pb::AuthRoleGetResponse { header: self.context.header_now(), perm }))
+        respond(&self.context.responses, pb::AuthRoleGetResponse { header: self.context.header_now(), perm })
+            .await
     }
 
     async fn role_list(
@@ -279,7 +286,11 @@ impl Auth for AuthService {
         request: Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
         let roles = self.read(&request, Access::Admin).await?.roles.keys().cloned().collect();
-        Ok(Response::new(pb::AuthRoleListResponse { header: self.context.header_now(), roles }))
+        respond(
+            &self.context.responses,
+            pb::AuthRoleListResponse { header: self.context.header_now(), roles },
+        )
+        .await
     }
 
     async fn role_delete(
