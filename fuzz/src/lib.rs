@@ -6,17 +6,19 @@
 //! The targets for ports send their input to a server in the same process, through all layers. The others call the code that
 //! reads a file or a message.
 
+mod folders;
 mod ports;
 
+use std::ffi::OsStr;
 use std::fs;
-use std::path::Path;
+use std::process::{Command, ExitCode};
 use std::sync::LazyLock;
 
 use dqlite::wire::{HEADER_LENGTH, Header, Request, Response};
 use journal::{Journal as _, RestoreOptions, SqliteJournal, SqliteOptions};
 use model::{Effect, Event, LeaseId, Position, Revision, Version};
-use tempfile::TempDir;
 
+use folders::{Files, read_files, scratch, write_damaged};
 pub use ports::{gateway, grpc, http2, peer};
 
 /// Takes any input.
@@ -29,12 +31,10 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("gateway", gateway),
     ("grpc", grpc),
     ("http2", http2),
+    ("import", import),
     ("peer", peer),
     ("snapshot", snapshot),
 ];
-
-/// The part of each file of a data directory that can be damaged, bytes.
-const MAX_FILE: usize = 1 << 18;
 
 /// A message of Dqlite's wire protocol, as a request and as a response.
 pub fn dqlite_message(input: &[u8]) {
@@ -54,31 +54,47 @@ pub fn snapshot(input: &[u8]) {
     assert!(is_sound || restored.is_err(), "a damaged snapshot was restored");
 }
 
-/// Damage in the files of a data directory. The input has changes of seven bytes: a file, an offset, and what to write there.
+/// Damage in the files of a data directory. The input is that of `write_damaged`.
 pub fn data_directory(input: &[u8]) {
-    static FILES: LazyLock<Vec<(String, Vec<u8>)>> = LazyLock::new(sound_files);
-    let mut files = FILES.clone();
-    for change in input.chunks_exact(7) {
-        let [file, a, b, c, d, bytes @ ..] = change else { unreachable!("each has seven bytes") };
-        let count = files.len();
-        let content = &mut files[usize::from(*file) % count].1;
-        let offset = u32::from_le_bytes([*a, *b, *c, *d]) as usize % content.len();
-        let end = content.len().min(offset + bytes.len());
-        content[offset..end].copy_from_slice(&bytes[..end - offset]);
-    }
+    static FILES: LazyLock<Files> = LazyLock::new(sound_files);
     let folder = scratch();
-    fs::create_dir(folder.path().join("wal")).expect("the folder is new");
-    for (name, content) in &files {
-        fs::write(folder.path().join(name), content).expect("the disk has space");
-    }
+    write_damaged(&FILES, input, folder.path());
     let _damage = journal::verify(folder.path());
     if let Ok((_journal, reader)) = SqliteJournal::open(folder.path(), SqliteOptions::default()) {
         let _damage = reader.replay(&mut |_| {});
     }
 }
 
+/// Damage in the files of another server, which an operator gives to `taffrail import`. The first byte selects the server, and
+/// with its highest bit `--salvage`. The rest is the input of `write_damaged`.
+pub fn import(input: &[u8]) {
+    static SERVERS: LazyLock<[Files; 3]> =
+        LazyLock::new(|| ["etcd-3.7.3-killed", "kine-0.17.6-killed", "dqlite-1.18.7-killed"].map(fixture));
+    let Some((first, changes)) = input.split_first() else { return };
+    let folder = scratch();
+    let (source, data_dir) = (folder.path().join("source"), folder.path().join("data"));
+    write_damaged(&SERVERS[usize::from(first & 0x7f) % SERVERS.len()], changes, &source);
+    let mut arguments = ["taffrail", "import", "--data-dir"].map(OsStr::new).to_vec();
+    arguments.extend([data_dir.as_os_str(), source.as_os_str()]);
+    arguments.extend((first & 0x80 != 0).then_some(OsStr::new("--salvage")));
+    let is_imported =
+        taffrail::run(arguments.into_iter().map(Into::into), std::iter::empty()) == ExitCode::SUCCESS;
+    assert!(is_imported || !changes.is_empty(), "sound files were rejected");
+    assert_eq!(data_dir.exists(), is_imported, "an import creates the whole data directory or none of it");
+}
+
+/// The files of a datastore that the tests of imports use, too.
+fn fixture(name: &str) -> Files {
+    let folder = scratch();
+    let packed = format!("{}/../tests/server/imports/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
+    let unpacked =
+        Command::new("tar").args(["--no-same-owner", "-xJf", &packed, "-C"]).arg(folder.path()).status();
+    assert!(unpacked.expect("tar can be started").success(), "{packed}");
+    read_files(&folder.path().join(name))
+}
+
 /// The files of a small log: some in the database, some in the write-ahead log.
-fn sound_files() -> Vec<(String, Vec<u8>)> {
+fn sound_files() -> Files {
     let folder = scratch();
     let (mut journal, _reader) =
         SqliteJournal::open(folder.path(), SqliteOptions::default()).expect("the folder is empty");
@@ -94,21 +110,5 @@ fn sound_files() -> Vec<(String, Vec<u8>)> {
         journal.append(&[Effect::Key(Event { key, value, version })]).expect("the disk has space");
     }
     drop(journal);
-    let wal = fs::read_dir(folder.path().join("wal")).expect("the log has files");
-    let wal = wal.map(|file| format!("wal/{}", file.expect("it is readable").file_name().display()));
-    let names = wal.chain(["taffrail.db".to_owned()]);
-    let files = names.map(|name| {
-        let mut content = fs::read(folder.path().join(&name)).expect("it is readable");
-        // The rest of a file of the write-ahead log is preallocated.
-        content.truncate(MAX_FILE);
-        (name, content)
-    });
-    files.collect()
-}
-
-/// A folder in memory if there is one, since the targets write many files.
-fn scratch() -> TempDir {
-    let memory = Path::new("/dev/shm");
-    let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
-    TempDir::with_prefix_in("taffrail-fuzz-", parent).expect("a folder for temporary files is writable")
+    read_files(folder.path())
 }

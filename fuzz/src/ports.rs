@@ -14,6 +14,8 @@ use proto::peer::Handshake;
 use socket2::Socket;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::folders::scratch;
+
 /// Limit for the start, and for the end of a connection after the client has closed its half.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a response before the client closes its half of the connection. Some requests have none.
@@ -37,7 +39,7 @@ impl Server {
         // In the programs of cargo-fuzz, `main` is libFuzzer's, so Rust does not ignore this signal.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async { signal(SignalKind::pipe()).map(drop) }).expect("a signal handler");
-        let folder = crate::scratch();
+        let folder = scratch();
         let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
         let peer_address = free.expect("loopback has a free port").to_string();
         let path = folder.path().display();
