@@ -477,6 +477,18 @@ impl Store {
         self.submitter.roles.leader_lost().await;
     }
 
+    /// Waits until another member is the leader and has begun its term, or for twice the request timeout.
+    ///
+    /// An elected member reports itself as the leader only then, and only then does it confirm a read.
+    pub async fn wait_for_successor(&self) {
+        let roles = &self.submitter.roles;
+        let role = roles.borrow().clone();
+        if matches!(role, Role::Leader(_)) {
+            let _timed_out = tokio::time::timeout(roles.request_timeout(), roles.changed_from(&role)).await;
+        }
+        let _no_leader = self.linearize().await;
+    }
+
     /// Adds the current state to the description of this member.
     pub(crate) fn describe(&self, description: MemberDescription) -> MemberDescription {
         let compactor = self.meters.compactions.report();

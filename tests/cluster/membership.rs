@@ -353,8 +353,9 @@ async fn moves_the_leadership() {
     let target = cluster.id(other).await;
     let error = within(cluster.client(other).await.move_leader(target)).await.unwrap_err();
     assert_eq!(error, "etcdserver: not leader");
+    let mut successor = cluster.client(other).await;
     within(cluster.client(leader).await.move_leader(target)).await.expect("a new leader");
-    assert_eq!(cluster.leader().await, other);
+    assert_eq!(within(successor.status()).await.expect("a status").leader(), target, "at once");
     put(&mut cluster.client(leader).await, "after", "x").await.expect("a forwarded write");
 }
 

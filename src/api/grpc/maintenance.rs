@@ -166,6 +166,10 @@ impl Maintenance for MaintenanceService {
         #[cfg(feature = "dqlite")]
         if let Some(cluster) = self.context.members.get() {
             cluster.transfer(target).await.map_err(status::membership)?;
+            // After etcd's response, clients find the new leader by its status.
+            if target != self.context.member_id() {
+                self.context.store.wait_for_successor().await;
+            }
             return Ok(Response::new(pb::MoveLeaderResponse { header: None }));
         }
         // A server on SQLite is always the leader, and etcd accepts a transfer to the leader itself.
