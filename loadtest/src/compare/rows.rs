@@ -206,10 +206,14 @@ pub(super) fn rows(effort: Effort) -> Vec<Row> {
             (1, 4),
             &[baseline(Throughput, 2.0), baseline(ServerCpu, 0.35), baseline(P99, 0.5)],
         ),
-        // Events must overtake two lists of 10 MB on their connection.
+        // Events must overtake two lists of 10 MB on their connection. In a closed loop, most writes would fall
+        // into the pauses between the responses.
         effort.row(
             "watch-beside-lists",
-            Measurement::Load(WatchBesideLists, LoadArguments { watchers: 1, ..effort.load((3, 1)) }),
+            Measurement::Load(
+                WatchBesideLists,
+                LoadArguments { watchers: 1, rate: Some(20.0), ..effort.load((3, 1)) },
+            ),
             &[baseline(P50, 1.0)],
         ),
         // Kubernetes events have leases.
