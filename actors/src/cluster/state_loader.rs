@@ -4,6 +4,7 @@
 //! the same batches as on the leader, and need no code of their own for replicated data.
 
 use std::sync::Arc;
+use std::{mem, panic, thread};
 
 use bytes::Bytes;
 use journal::{EventPage, ReadError, SharedLog, TermStart};
@@ -24,6 +25,10 @@ const PAGE_BYTES: usize = 4 << 20;
 pub(super) const BATCHES_IN_FLIGHT: u32 = 64;
 /// Keys checked for eviction after each replayed effect.
 const EVICTION_VISITS: usize = 256;
+/// Bytes of replayed effects that pass from the reading to the applying thread at once.
+const REPLAY_BATCH_BYTES: usize = 256 << 10;
+/// Batches of that size that may wait for the applying thread.
+const REPLAY_READ_AHEAD: usize = 8;
 
 /// Why the state is not up to date.
 #[derive(Debug, Error)]
@@ -164,14 +169,36 @@ impl StateLoader {
 }
 
 /// Builds a state from replayed effects, with up to `value_cache_bytes` of values in memory.
+///
+/// Reading the log takes half of the time, and the page faults of new memory most of the rest. So a second thread applies
+/// copies of the values, and the memory of the reading thread is used again and again.
 pub(crate) fn build_state(
     value_cache_bytes: usize,
     replay: impl FnOnce(&mut dyn FnMut(Effect)) -> Result<(), ReadError>,
 ) -> Result<State, ReadError> {
-    let mut state = State::default();
+    let (sender, batches) = crossbeam_channel::bounded::<Vec<Effect>>(REPLAY_READ_AHEAD);
+    let applying = thread::Builder::new().name("replay".into()).spawn(move || {
+        let mut state = State::default();
+        for mut effect in batches.into_iter().flatten() {
+            if let Effect::Key(event) = &mut effect {
+                event.value = Bytes::copy_from_slice(&event.value);
+            }
+            state.apply(&effect);
+            state.index_mut().evict(value_cache_bytes, EVICTION_VISITS);
+        }
+        state
+    });
+    let applying = applying.map_err(|error| ReadError::Failed(format!("cannot start a thread: {error}")))?;
+    let (mut batch, mut bytes) = (Vec::new(), 0);
     replay(&mut |effect| {
-        state.apply(&effect);
-        state.index_mut().evict(value_cache_bytes, EVICTION_VISITS);
+        bytes += effect.size();
+        batch.push(effect);
+        if bytes >= REPLAY_BATCH_BYTES {
+            bytes = 0;
+            let _panicked = sender.send(mem::take(&mut batch));
+        }
     })?;
-    Ok(state)
+    let _panicked = sender.send(batch);
+    drop(sender);
+    Ok(applying.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
 }
