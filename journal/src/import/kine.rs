@@ -165,23 +165,27 @@ impl Table {
         self.rows.set(rows.ok().map(i64::unsigned_abs));
         let mut history = History::new(&database).map_err(sqlite_error)?;
         let mut last = 0;
-        loop {
+        while last < i64::MAX {
+            let resumed = last;
             match read_rows(&database, &mut last, &mut history, sink) {
                 Ok(read) => {
                     read.map_err(|error| OpenError::io(source, error))?;
-                    return Ok(history.finish(findings.warnings));
+                    break;
                 }
                 Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
-                    let first = last.saturating_add(1);
-                    last = skip_damage(&database, last);
-                    findings.damage(
-                        sqlite_error(error),
-                        &format!("the revisions from {first} to {last} are lost"),
-                    )?;
+                    // A damaged row may have any ID, and must not lead back to rows that were read.
+                    let first = last.max(resumed).saturating_add(1);
+                    last = skip_damage(&database, first - 1);
+                    let lost = match last {
+                        i64::MAX => format!("all revisions from {first} on are lost"),
+                        _ => format!("the revisions from {first} to {last} are lost"),
+                    };
+                    findings.damage(sqlite_error(error), &lost)?;
                 }
                 Err(error) => return Err(sqlite_error(error)),
             }
         }
+        Ok(history.finish(findings.warnings))
     }
 }
 
@@ -289,7 +293,7 @@ impl History {
         // Most releases delete the tombstone of the compact revision itself, which etcd keeps. A watch from that revision
         // would miss it.
         let compact_revision = match compacted {
-            Some(revision @ 1..) => Revision(revision + 1).min(newest_revision),
+            Some(revision @ 1..) => Revision(revision.saturating_add(1)).min(newest_revision),
             _ => Revision::NEVER_COMPACTED,
         };
         Ok(Self {
@@ -326,7 +330,8 @@ impl History {
             let before = self.versions.get(&key).copied();
             let created = row.get::<_, Option<i64>>(4)?.unwrap_or_default().max(2);
             version.create_revision = Revision(if is_created { revision } else { created });
-            version.version = if version.create_revision.0 == revision { 1 } else { before.unwrap_or(1) + 1 };
+            version.version =
+                if version.create_revision.0 == revision { 1 } else { before.unwrap_or(1).saturating_add(1) };
             version.lease = LeaseId(row.get::<_, Option<i64>>(5)?.unwrap_or_default().max(0));
         }
         if key == STORED_COMPACT_KEY {
